@@ -86,12 +86,12 @@ pub(crate) fn contains(definitions: &[&ItemDefinition], target: &ItemDefinition)
         .any(|candidate| ptr::eq(*candidate, target))
 }
 
-/// If `folder` is the `FOLDER` of an `impl Kept` or `impl Storable`: the type, and where and how it is stored.
+/// If `folder` is the `FOLDER` of an `impl StoredRecord` (formerly `Kept`) or `impl Storable`: the type, and where and how it is stored.
 fn stored_record<'w>(
     workspace: &'w ParsedWorkspace,
     folder: &ItemDefinition,
 ) -> Result<Option<(&'w ItemDefinition, SectionItems)>, String> {
-    let (Some(owner), "FOLDER", "Kept" | "Storable") =
+    let (Some(owner), "FOLDER", "Kept" | "StoredRecord" | "Storable") =
         (&folder.owner, &*folder.name, &*folder.trait_name)
     else {
         return Ok(None);
@@ -105,7 +105,7 @@ fn stored_record<'w>(
         definition.and_then(|definition| crate::code::constant_value(workspace, definition))
     };
     let path = constant("FOLDER").unwrap_or_default();
-    // `impl<T: Kept> Storable for T`
+    // `impl<T: StoredRecord> Storable for T`
     if path.ends_with("::FOLDER") && folder.trait_name == "Storable" {
         return Ok(None);
     }

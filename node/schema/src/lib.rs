@@ -13,6 +13,7 @@
 mod attributes;
 mod check;
 mod code;
+mod compat;
 mod features;
 mod json;
 mod proto;
@@ -21,6 +22,8 @@ mod scope;
 mod sources;
 mod workspace;
 
+#[allow(deprecated)]
+pub use self::compat::{Schema, Sources, Workspace};
 pub use self::{
     check::{HELP, check},
     features::feature_levels,

@@ -300,8 +300,9 @@ impl ParsedWorkspace {
             return Ok(());
         }
         let words = flat_tokens(&call.mac.tokens);
-        let may_hide_stored_type =
-            |word: &String| ["Kept", "Storable", "Serialize", "prost"].contains(&&**word);
+        let may_hide_stored_type = |word: &String| {
+            ["Kept", "StoredRecord", "Storable", "Serialize", "prost"].contains(&&**word)
+        };
         if words.iter().any(may_hide_stored_type) {
             let file = &location.file;
             return Err(format!("{file}: a macro hides what may be a stored type"));

@@ -28,6 +28,10 @@ type Graph = BTreeMap<String, BTreeMap<String, BTreeSet<String>>>;
 fn graphs(tree: &Tree) -> BTreeMap<ModulePath, Graph> {
     let mut graphs = BTreeMap::<ModulePath, Graph>::new();
     for (user, module) in &tree.0 {
+        // A module re-exports its deprecated names from `compat`, which refers to their replacements in that module.
+        if user.first().is_some_and(|first| first == "compat") {
+            continue;
+        }
         for path in &module.used {
             let Some(owner) = tree.owner(user, path) else {
                 continue;

@@ -36,9 +36,9 @@ const FILES: &[(&str, &str)] = &[
         #[derive(Deserialize)]
         struct Renewal { role_name: String }
         async fn renew(cx: Cx<'_>, stored: Renewal) {}
-        fn endpoints() -> Endpoints { Endpoints::new("approle", "About", []).renews_by(renew) }
+        fn endpoints() -> Endpoints { Endpoints::new("approle", "About", []).on_token_renewal(renew) }
 
-        fn rule(name: &str) -> Result<(), Error> {
+        fn parse_rule(name: &str) -> Result<(), Error> {
             match name {
                 "capabilities" => {}
                 "control_group" => { return Err(unsupported()); }
@@ -71,14 +71,14 @@ const FILES: &[(&str, &str)] = &[
             struct Role { name: String, limits: BTreeMap<String, Limit>, usage: Option<Usage>, }
         }
 
-        impl Kept for Role { const FOLDER: &str = "role"; }
+        impl StoredRecord for Role { const FOLDER: &str = "role"; }
         "#,
     ),
     (
         "raft/src/lib.rs",
         r#"
         const PROTOCOL: u32 = 1;
-        const REMEMBERED_ENTRIES: u64 = 900_000;
+        const IDEMPOTENCY_WINDOW_ENTRIES: u64 = 900_000;
         const HEADER: usize = 12;
 
         #[derive(prost::Message)]
@@ -133,7 +133,7 @@ const ADDITIONS: &[Change] = &[
     ("uses: u64", "uses: u64, #[serde(skip_serializing_if = \"no\")] limit: Option<Limit>", ".limit.rate = u32"),
     ("role_name: String", "role_name: String, #[serde(default)] region: String", "[json api Renewal]\n.region"),
     ("SignOnly,", "SignOnly, KeyAgreement,", ".usage::key-agreement = unit"),
-    ("// more", "struct Key { id: u8 } impl Kept for Key { const FOLDER: &str = \"key\"; }", "[json api \"key\"]"),
+    ("// more", "struct Key { id: u8 } impl StoredRecord for Key { const FOLDER: &str = \"key\"; }", "[json api \"key\"]"),
     ("// more", "#[derive(Serialize, Deserialize)] struct Lease { id: u8 }", "[json api Lease]"),
     ("// more", "fn f() { #[derive(serde::Serialize, serde::Deserialize)] struct Local(u8); }", "[json api Local]"),
     ("// more", "#[derive(Message)] struct Ping { #[prost(bool, tag = \"1\")] up: bool }", "[proto api Ping]"),
@@ -257,7 +257,7 @@ fn what_would_defeat_the_strict_decoder_or_the_schema_is_refused() {
         ("rename_all = \"kebab-case\"", "tag = \"type\"", "`serde(tag)`"),
         ("rate: u32", "#[serde(skip_deserializing)] rate: u32", "`serde(skip_deserializing)`"),
         ("rate: u32", "#[serde(rename(serialize = \"r\"))] rate: u32", "writes and does not read"),
-        ("// more", "macro_rules! kept { ($t:ty) => { impl Kept for $t {} }; }", "a macro hides"),
+        ("// more", "macro_rules! kept { ($t:ty) => { impl StoredRecord for $t {} }; }", "a macro hides"),
     ];
     for change in &changes {
         report(change);
