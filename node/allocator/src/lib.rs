@@ -1,6 +1,6 @@
-//! Internal: the process's allocator: jemalloc, with its settings.
+//! Internal: the global allocator, jemalloc, and its options.
 //!
-//! They are here and not in `.cargo/config.toml`, which `cargo install --git` does not read.
+//! The options are set here and not in `.cargo/config.toml`, which `cargo install --git` does not read.
 
 use std::{
     alloc::{GlobalAlloc, Layout},
@@ -60,6 +60,7 @@ unsafe impl GlobalAlloc for Allocator {
             // SAFETY: the caller's contract is the same.
             return unsafe { Jemalloc.realloc(block, layout, size) };
         }
+
         let Ok(new_layout) = Layout::from_size_align(size, layout.align()) else {
             return ptr::null_mut();
         };

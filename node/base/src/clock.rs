@@ -1,6 +1,6 @@
-//! Wall time: the one place that reads it.
+//! The only place that reads the wall clock.
 //!
-//! Everything that must agree between nodes is chosen by the leader from here and travels in the command.
+//! A timestamp that all nodes must agree on is read here by the leader and replicated in the command.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -17,7 +17,7 @@ pub fn now_ms() -> u64 {
         })
 }
 
-/// RFC 3339 form of a time in milliseconds since the Unix epoch, UTC.
+/// Formats milliseconds since the Unix epoch as RFC 3339, in UTC.
 pub fn rfc3339(ms: u64) -> String {
     let ms = i64::try_from(ms).unwrap_or(i64::MAX);
     jiff::Timestamp::from_millisecond(ms).map_or_else(|_| String::new(), |t| t.to_string())

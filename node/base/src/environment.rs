@@ -1,4 +1,4 @@
-//! Environment variables, under our name first, then Vault's, then OpenBao's.
+//! Reads environment variables, trying Strongroom's prefix first, then Vault's, then OpenBao's.
 
 use std::sync::Arc;
 
@@ -7,22 +7,22 @@ type VariableLookup = dyn Fn(&str) -> Option<String> + Send + Sync;
 
 const PREFIXES: [&str; 3] = ["STRONGROOM", "VAULT", "BAO"];
 
-/// The environment; a function, so that tests need not change the process's own.
+/// A source of environment variables. It wraps a lookup function, so that tests need not modify the process environment.
 #[derive(Clone)]
 pub struct Environment(Arc<VariableLookup>);
 
 impl Environment {
-    /// The process's own. What is not Unicode counts as unset.
+    /// The process environment. A value that is not valid Unicode counts as unset.
     pub fn from_process() -> Self {
         Self(Arc::new(|name| std::env::var(name).ok()))
     }
 
-    /// No variables: for a server that those of the process are not about.
+    /// An environment without variables, for a server that the process's variables do not apply to.
     pub fn empty() -> Self {
         Self(Arc::new(|_| None))
     }
 
-    /// Fixed variables.
+    /// An environment with exactly these names and values.
     pub fn from_pairs(variables: &[(&str, &str)]) -> Self {
         let variables: std::collections::HashMap<String, String> = variables
             .iter()
@@ -42,12 +42,12 @@ impl Environment {
         }))
     }
 
-    /// A variable by its whole name; the empty one counts as unset.
+    /// Looks up a variable by its full name. An empty value counts as unset.
     pub fn get(&self, name: &str) -> Option<String> {
         (self.0)(name).filter(|value| !value.is_empty())
     }
 
-    /// `STRONGROOM_<suffix>`, `VAULT_<suffix>` or `BAO_<suffix>`, in this order, with the name it was found under.
+    /// Returns the name and value of the first that is set of `STRONGROOM_<suffix>`, `VAULT_<suffix>` and `BAO_<suffix>`.
     pub fn find_prefixed(&self, suffix: &str) -> Option<(String, String)> {
         PREFIXES.iter().find_map(|prefix| {
             let name = format!("{prefix}_{suffix}");
@@ -56,7 +56,7 @@ impl Environment {
     }
 }
 
-/// A boolean as Go's `strconv.ParseBool` reads it; the empty text is false.
+/// Parses a boolean like Go's `strconv.ParseBool`, except that the empty string is `false`.
 pub fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),

@@ -1,6 +1,6 @@
 //! Formats errors for logs and messages.
 
-/// An error and its causes in one line.
+/// Formats an error and its chain of causes on one line.
 pub fn format_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -1,4 +1,4 @@
-//! Internal: what all crates of the node share.
+//! Internal: utilities that all crates of the node share.
 #![cfg_attr(
     test,
     allow(

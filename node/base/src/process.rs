@@ -1,8 +1,8 @@
-//! The end of the process.
+//! Exits the process.
 
-/// Ends the process here and now. What C and C++ libraries have put aside for an exit is left out: they would take RocksDB and the
-/// module of an HSM apart under threads that are still in them (a call that never returns, a compaction), and wait for others.
-/// Standard output must have been flushed.
+/// Exits immediately, without running the exit handlers of C and C++ libraries.
+///
+/// Those handlers would tear down RocksDB and the PKCS#11 module while threads still use them (a hung call, a compaction), and would wait for other threads. The caller must flush standard output first.
 pub fn exit(code: u8) -> ! {
     // A build with coverage instrumentation writes its counters only at an ordinary exit.
     if std::env::var_os("LLVM_PROFILE_FILE").is_some() {

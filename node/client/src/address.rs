@@ -1,6 +1,6 @@
-//! Cluster addresses.
+//! Parses cluster addresses.
 
-/// `host:port` of an address that may also be an `https` URL.
+/// Returns the `host:port` of an address given either in that form or as an `https` URL.
 pub fn host_and_port(address: &str) -> Result<String, String> {
     let text = address.trim();
     let text = text

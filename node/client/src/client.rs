@@ -1,8 +1,8 @@
-//! Deadlines, redirects and retries.
+//! The HTTP client: adds deadlines, redirects and retries to the transport.
 //!
 //! Invariants
-//! - Every request ends by its deadline; a response body is at most [`MAX_BODY_BYTES`](crate::limits::MAX_BODY_BYTES) bytes.
-//! - Token and body follow a redirect only if that does not leave TLS.
+//! - Every request completes or fails by its deadline. A response body is at most [`MAX_BODY_BYTES`](crate::limits::MAX_BODY_BYTES) bytes.
+//! - A redirect from HTTPS to HTTP is never followed, because it would expose the token and the body.
 //! - A request that may have been executed is not sent again, unless it is a read.
 
 #[cfg(test)]
@@ -21,7 +21,7 @@ use crate::{
     transport::{HttpTransport, collect_body},
 };
 
-/// Before the first retry; doubled for each further one.
+/// Delay before the first retry. It doubles with each further retry.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(300);
 const MAX_BACKOFF: Duration = Duration::from_secs(3);
 
@@ -30,13 +30,13 @@ const MAX_BACKOFF: Duration = Duration::from_secs(3);
 pub struct HttpClientSettings {
     /// How to verify servers.
     pub tls: ClientTlsSettings,
-    /// For a request with all its retries and redirects.
+    /// Timeout for a request, including all its retries and redirects.
     pub timeout: Duration,
-    /// How often a request is retried after a transient error.
+    /// Maximum number of retries after a transient error.
     pub max_retries: u32,
 }
 
-/// Sends requests, each over a connection of its own.
+/// An HTTP client that opens a new connection for each request.
 #[derive(Clone)]
 pub struct HttpClient {
     pub(crate) transport: HttpTransport,
@@ -45,7 +45,7 @@ pub struct HttpClient {
     follows_redirects: bool,
 }
 
-/// Sends one request without headers, redirects or retries, through the proxies of the process's environment.
+/// Sends one request without headers, redirects or retries, through the proxy of [`OutboundProxies::from_process_env`].
 ///
 /// # Errors
 /// See [`HttpClientError`].
@@ -63,12 +63,13 @@ pub async fn send_once(
     });
     client.set_proxies(OutboundProxies::from_process_env());
     client.disable_redirects();
-    let (headers, body) = (HeaderMap::new(), body.unwrap_or_default());
+    let headers = HeaderMap::new();
+    let body = body.unwrap_or_default();
     client.send(&method, url, &headers, &body).await
 }
 
 impl HttpClient {
-    /// A client that uses no proxy; nothing is read or connected yet.
+    /// Creates a client that uses no proxy. It reads no files and opens no connection yet.
     pub fn new(settings: HttpClientSettings) -> Self {
         Self {
             transport: HttpTransport::new(settings.tls, settings.timeout),
@@ -78,12 +79,12 @@ impl HttpClient {
         }
     }
 
-    /// How often a request is retried from now on.
+    /// Sets the maximum number of retries for later requests.
     pub fn set_max_retries(&mut self, max_retries: u32) {
         self.max_retries = max_retries;
     }
 
-    /// Connects through `proxies` from now on.
+    /// Sets the proxies for later requests.
     pub fn set_proxies(&mut self, proxies: OutboundProxies) {
         self.transport.proxies = proxies;
     }
@@ -93,15 +94,15 @@ impl HttpClient {
         self.transport.socket = Some(path);
     }
 
-    /// Returns a redirect as the response from now on.
+    /// Makes later requests return a redirect response instead of following it.
     pub fn disable_redirects(&mut self) {
         self.follows_redirects = false;
     }
 
-    /// Sends a request; follows redirects, and retries where that is safe.
+    /// Sends a request, follows redirects, and retries where that is safe.
     ///
     /// # Errors
-    /// See [`HttpClientError`]. A response, whatever its status, is no error.
+    /// See [`HttpClientError`]. A response with an error status is returned as `Ok`.
     pub async fn send(
         &mut self,
         method: &Method,
@@ -113,12 +114,14 @@ impl HttpClient {
         let deadline = Instant::now() + self.timeout;
         let mut backoff = INITIAL_BACKOFF;
         let mut retries_left = self.max_retries;
+
         loop {
             let attempt =
                 Box::pin(self.send_following_redirects(method, url.clone(), headers, body));
             let outcome = timeout_at(deadline, attempt)
                 .await
                 .map_err(|_elapsed| HttpClientError::Timeout)?;
+
             let should_retry = match &outcome {
                 Ok(response) => is_read(method) && is_transient_failure(response),
                 Err(error) => error.is_retryable(is_read(method)),
@@ -126,6 +129,7 @@ impl HttpClient {
             if !should_retry || retries_left == 0 || Instant::now() + backoff >= deadline {
                 return outcome;
             }
+
             tokio::time::sleep(backoff).await;
             backoff = MAX_BACKOFF.min(backoff * 2);
             retries_left -= 1;
@@ -152,7 +156,7 @@ impl HttpClient {
         Err(HttpClientError::TooManyRedirects)
     }
 
-    /// The URL to send the request to after `response`, if there is one.
+    /// The URL that `response` redirects to, if the redirect is to be followed.
     pub(crate) fn redirect_target(
         &self,
         from: &Url,
@@ -171,15 +175,15 @@ fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD) || method.as_str() == "LIST"
 }
 
-/// An absolute `http` or `https` URL.
+/// Parses an absolute `http` or `https` URL.
 pub(crate) fn parse_url(text: &str) -> Result<Url, HttpClientError> {
     let invalid = || HttpClientError::InvalidAddress(text.to_owned());
-    // `Url` would take `http:///v1/x` for the host `v1`.
+    // Parse as a `Uri` first: `Url` would read `http:///v1/x` as having the host `v1`.
     let uri: http::Uri = text.parse().map_err(|_| invalid())?;
     if !matches!(uri.scheme_str(), Some("http" | "https")) {
         return Err(invalid());
     }
-    // And it would resolve these, so that a request reaches another path than the one that was named.
+    // `Url` would also resolve dot segments, so the request would reach a different path than the caller specified.
     if uri
         .path()
         .split('/')
@@ -190,7 +194,7 @@ pub(crate) fn parse_url(text: &str) -> Result<Url, HttpClientError> {
     text.parse().map_err(|_| invalid())
 }
 
-/// Statuses that Vault's client tries again; a sealed node stays sealed until somebody acts.
+/// Whether the status is one that Vault's client retries. "Vault is sealed" is excluded: a sealed node stays sealed until an operator acts.
 fn is_transient_failure(response: &Response<Bytes>) -> bool {
     let status = response.status();
     let is_transient = status == StatusCode::PRECONDITION_FAILED
@@ -204,7 +208,7 @@ fn contains(haystack: &[u8], needle: &[u8]) -> bool {
         .any(|window| window == needle)
 }
 
-/// Where to go on: 307 and 308 with everything, 301 and 302 only for reads.
+/// Returns the URL to follow, if any. 307 and 308 are followed for every method, 301 and 302 only for reads.
 fn resolve_redirect(
     from: &Url,
     method: &Method,
@@ -220,12 +224,18 @@ fn resolve_redirect(
         .get(LOCATION)
         .and_then(|value| value.to_str().ok())
         .filter(|location| !location.is_empty());
-    let (true, Some(location)) = (should_follow, location) else {
+    if !should_follow {
+        return Ok(None);
+    }
+    let Some(location) = location else {
         return Ok(None);
     };
-    let next = from.join(location).ok();
-    let next = next.filter(|next| matches!(next.scheme(), "http" | "https"));
-    let next = next.ok_or_else(|| HttpClientError::InvalidAddress(location.to_owned()))?;
+
+    let next = from
+        .join(location)
+        .ok()
+        .filter(|next| matches!(next.scheme(), "http" | "https"))
+        .ok_or_else(|| HttpClientError::InvalidAddress(location.to_owned()))?;
     if from.scheme() == "https" && next.scheme() != "https" {
         return Err(HttpClientError::InsecureRedirect);
     }

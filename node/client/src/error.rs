@@ -1,23 +1,23 @@
-//! Why a request has no response, and whether the server can have seen it.
+//! Client errors, which distinguish whether the server may have received the request.
 
 use std::{error::Error, io};
 
 use super::{ClientTlsError, tls};
 use crate::limits::{MAX_BODY_BYTES, MAX_REDIRECTS};
 
-/// Why there is no response. After `Interrupted`, `Timeout` and `ResponseTooLarge` the server may have executed the request.
+/// A request failed without a response. After `Interrupted`, `Timeout` and `ResponseTooLarge` the server may have executed the request.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpClientError {
-    /// The address cannot be used.
+    /// The address is not an absolute HTTP or HTTPS URL.
     #[error("{0:?} is not a valid http:// or https:// address")]
     InvalidAddress(String),
-    /// The path would be resolved to another one.
+    /// The path has a dot segment, so it would be normalized to a different path.
     #[error("a path must not have \".\" or \"..\" as a segment")]
     DotSegment,
-    /// The named variable holds no proxy. Its value may have a password, and is left out.
+    /// The named variable is not a valid proxy URL. Its value is omitted, because it may contain a password.
     #[error("{0} is not a valid http://, https:// or socks5:// address of a proxy")]
     InvalidProxy(String),
-    /// The token holds characters that no header may hold.
+    /// The token is not a valid header value.
     #[error("the token contains characters that are invalid in an HTTP header")]
     InvalidToken,
     /// TLS cannot be set up.
@@ -28,23 +28,23 @@ pub enum HttpClientError {
     Connect {
         /// `host:port` with the proxy, if any, or the path of a socket.
         authority: String,
-        /// Of the kind `InvalidData` if TLS refused.
+        /// Has the kind `InvalidData` if the TLS handshake failed.
         #[source]
         source: io::Error,
     },
     /// The connection broke after the request was sent.
     #[error("the connection was interrupted")]
     Interrupted(#[source] Box<dyn Error + Send + Sync>),
-    /// Nothing came in time.
+    /// The timeout expired.
     #[error("the request timed out")]
     Timeout,
-    /// The response is larger than it may be.
+    /// The response body exceeds the size limit.
     #[error("the response is larger than {MAX_BODY_BYTES} bytes")]
     ResponseTooLarge,
-    /// The server sends the client around.
+    /// The redirect limit was exceeded.
     #[error("more than {MAX_REDIRECTS} redirects")]
     TooManyRedirects,
-    /// What was received could not be kept, or what is to be sent not be read.
+    /// Writing a download or reading an upload failed.
     #[error("reading or writing the file failed")]
     FileIo(#[source] io::Error),
     /// The redirect would send the token in the clear.
@@ -53,7 +53,7 @@ pub enum HttpClientError {
 }
 
 impl HttpClientError {
-    /// For an error of reqwest on the way to `authority`.
+    /// Converts a reqwest error from a request to `authority`.
     pub fn from_reqwest(error: &reqwest::Error, authority: String) -> Self {
         if error.is_connect() || error.is_builder() {
             let source = root_cause(error);
@@ -63,12 +63,12 @@ impl HttpClientError {
         }
     }
 
-    /// For an error of reqwest after the request was sent.
+    /// Converts a reqwest error that occurred after the request was sent.
     pub(super) fn interrupted(error: &reqwest::Error) -> Self {
         Self::Interrupted(Box::new(root_cause(error)))
     }
 
-    /// Whether the TLS handshake was refused, which a retry would not change.
+    /// Whether the TLS handshake failed, which a retry would not change.
     pub fn is_tls_handshake_failure(&self) -> bool {
         matches!(self, Self::Connect { source, .. } if source.kind() == io::ErrorKind::InvalidData)
     }
@@ -81,7 +81,7 @@ impl HttpClientError {
     }
 }
 
-/// The innermost cause: the layers around it only repeat the URL and name themselves.
+/// Returns the innermost cause. The outer errors add only the URL and their own names.
 fn root_cause(error: &reqwest::Error) -> io::Error {
     let mut cause: &(dyn Error + 'static) = error;
     while let Some(inner) = source_error(cause) {
@@ -96,7 +96,7 @@ fn root_cause(error: &reqwest::Error) -> io::Error {
     io::Error::other(cause.to_string())
 }
 
-/// `source`, except that it does not skip the error that an `io::Error` wraps.
+/// Like `Error::source`, but does not skip the error that an `io::Error` wraps.
 fn source_error<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e (dyn Error + 'static)> {
     match error.downcast_ref().and_then(io::Error::get_ref) {
         Some(wrapped) => Some(wrapped),

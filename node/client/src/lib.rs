@@ -1,6 +1,6 @@
-//! Internal: the HTTP client of the command line, the transit seal and joining. It adds deadlines, redirects and retries to reqwest.
+//! Internal: the HTTP client for the CLI, the transit seal and cluster joins. It adds deadlines, redirects and retries to reqwest.
 //!
-//! In: method, URL, headers, body. Out: the whole response, bounded.
+//! It takes a method, URL, headers and body, and returns the whole response, up to a size limit.
 #![cfg_attr(
     test,
     allow(

@@ -1,9 +1,8 @@
 //! Chooses the proxy for a URL from environment variables, as Vault's client does.
 //!
-//! `VAULT_PROXY_ADDR` (formerly `VAULT_HTTP_PROXY`) applies to every request. Without it `HTTPS_PROXY` or `HTTP_PROXY` does, by the
-//! URL's scheme, except for loopback addresses and what `NO_PROXY` lists.
+//! `VAULT_PROXY_ADDR` (formerly `VAULT_HTTP_PROXY`) applies to every request. Otherwise the URL's scheme selects `HTTPS_PROXY` or `HTTP_PROXY`, except for loopback addresses and hosts in `NO_PROXY`.
 //!
-//! Source: the documentation of Go's `httpproxy` package. reqwest's own matcher knows neither ports nor `*.example.com`.
+//! Source: the documentation of Go's `httpproxy` package. reqwest's own matcher supports neither ports nor `*.example.com`.
 
 use std::net::IpAddr;
 
@@ -13,10 +12,14 @@ use url::Url;
 
 use super::HttpClientError;
 
-/// Name and value of a variable.
-type ProxyVariable = (String, String);
+/// An environment variable that is set.
+#[derive(Clone)]
+struct ProxyVariable {
+    name: String,
+    value: String,
+}
 
-/// The proxy settings; the default is none. No `Debug`: a value may have a password.
+/// The proxy settings. The default uses no proxy. It does not implement `Debug`, because a value may contain a password.
 #[derive(Clone, Default)]
 pub struct OutboundProxies {
     all_requests: Option<ProxyVariable>,
@@ -26,8 +29,7 @@ pub struct OutboundProxies {
 }
 
 impl OutboundProxies {
-    /// For the server's own requests, only `VAULT_PROXY_ADDR`. Servers have `HTTPS_PROXY` for identity providers, and a node that sent its
-    /// seal's requests there would stay sealed.
+    /// The settings for the server's own requests, which honor only `VAULT_PROXY_ADDR`. Servers set `HTTPS_PROXY` to reach identity providers, and a node that sent its seal's requests to that proxy would stay sealed.
     pub fn from_process_env() -> Self {
         let all_requests = Self::from_variables(|name| std::env::var(name).ok()).all_requests;
         Self {
@@ -36,12 +38,15 @@ impl OutboundProxies {
         }
     }
 
-    /// From the variables that `lookup` finds.
+    /// Reads all proxy variables through `lookup`.
     pub fn from_variables(lookup: impl Fn(&str) -> Option<String>) -> Self {
         let first_set = |names: &[&str]| {
             names.iter().find_map(|name| {
                 let value = lookup(name).filter(|value| !value.is_empty())?;
-                Some(((*name).to_owned(), value))
+                Some(ProxyVariable {
+                    name: (*name).to_owned(),
+                    value,
+                })
             })
         };
         Self {
@@ -55,11 +60,13 @@ impl OutboundProxies {
             ]),
             https: first_set(&["HTTPS_PROXY", "https_proxy"]),
             http: first_set(&["HTTP_PROXY", "http_proxy"]),
-            no_proxy: first_set(&["NO_PROXY", "no_proxy"]).unwrap_or_default().1,
+            no_proxy: first_set(&["NO_PROXY", "no_proxy"])
+                .map(|variable| variable.value)
+                .unwrap_or_default(),
         }
     }
 
-    /// Without `VAULT_PROXY_ADDR`: for another server than the one that `VAULT_ADDR` names.
+    /// Drops `VAULT_PROXY_ADDR`, for requests to a server other than the one at `VAULT_ADDR`.
     pub fn standard_only(self) -> Self {
         Self {
             all_requests: None,
@@ -67,7 +74,7 @@ impl OutboundProxies {
         }
     }
 
-    /// The proxy for `url`; `None`: connect directly.
+    /// The proxy for `url`, or `None` to connect directly.
     pub(super) fn for_url(&self, url: &Url) -> Result<Option<Url>, HttpClientError> {
         let mut no_proxy_entries = self.no_proxy.split(',');
         let variable = if self.all_requests.is_some() {
@@ -85,11 +92,11 @@ impl OutboundProxies {
     }
 }
 
-fn parse_proxy_url((name, value): &ProxyVariable) -> Result<Url, HttpClientError> {
+fn parse_proxy_url(ProxyVariable { name, value }: &ProxyVariable) -> Result<Url, HttpClientError> {
     let value = value.trim();
     let text = match value.split_once("://") {
         None => format!("http://{value}"),
-        // In Go the proxy resolves the name under either scheme.
+        // In Go, the proxy resolves the host name with both `socks5` and `socks5h`.
         Some(("socks5", rest)) => format!("socks5h://{rest}"),
         Some(_) => value.to_owned(),
     };
@@ -108,7 +115,10 @@ fn no_proxy_matches(entry: &str, url: &Url) -> bool {
     if let Ok(network) = entry.parse::<IpNet>() {
         return parse_ip(host).is_some_and(|host| network.contains(&host));
     }
-    let name = match entry.rsplit_once(':').filter(|_| parse_ip(entry).is_none()) {
+
+    let name = match entry.rsplit_once(':') {
+        // The colons of a bare IPv6 address do not introduce a port.
+        Some(_) if parse_ip(entry).is_some() => entry,
         Some((name, port)) if port.parse().ok() == url.port_or_known_default() => name,
         Some(_) => return false,
         None => entry,
@@ -116,6 +126,7 @@ fn no_proxy_matches(entry: &str, url: &Url) -> bool {
     if parse_ip(name).is_some() || parse_ip(host).is_some() {
         return parse_ip(name) == parse_ip(host);
     }
+
     let name = name.to_ascii_lowercase();
     match name.strip_prefix("*.").or_else(|| name.strip_prefix('.')) {
         Some(domain) => host.ends_with(&format!(".{domain}")),

@@ -1,4 +1,4 @@
-//! How a client verifies a server and proves itself: certificate authorities, client certificate, name.
+//! Client TLS settings: trusted CAs, the client certificate and the expected server name.
 
 use std::{
     path::{Path, PathBuf},
@@ -13,7 +13,7 @@ use strongroom_kit::{
 };
 use zeroize::Zeroizing;
 
-/// PEM text, by path or given as such. The text is wiped on drop, since it may be a key.
+/// PEM text, in a file or inline. Inline text is zeroized on drop, since it may be a key.
 #[derive(Clone, PartialEq)]
 pub enum PemSource {
     /// A file, read when it is used.
@@ -22,7 +22,7 @@ pub enum PemSource {
     Inline(Arc<Zeroizing<Vec<u8>>>),
 }
 
-/// Leaves the text out.
+/// Omits inline text, which may be a key.
 impl std::fmt::Debug for PemSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -32,18 +32,18 @@ impl std::fmt::Debug for PemSource {
     }
 }
 
-/// How to verify a server, and what to show it.
+/// How to verify a server, and which client certificate to present to it.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClientTlsSettings {
-    /// Certificate authorities; the system's when there is neither this nor a directory.
+    /// Trusted CA certificates. The system's are used if neither this nor `ca_dir` is set.
     pub ca: Option<PemSource>,
-    /// Directory of PEM files with certificate authorities.
+    /// Directory of PEM files with trusted CA certificates.
     pub ca_dir: Option<PathBuf>,
     /// Certificate chain and key of the client.
     pub client_identity: Option<(PemSource, PemSource)>,
     /// Expected name of the server, when it is not the host of the address.
     pub server_name: Option<String>,
-    /// Take any certificate. Dangerous.
+    /// Accept any server certificate. Insecure.
     pub skip_verify: bool,
 }
 
@@ -53,19 +53,19 @@ pub enum ClientTlsError {
     /// A file or directory cannot be read.
     #[error("{} cannot be read", path.display())]
     Read {
-        /// Which.
+        /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },
-    /// The text is no certificate.
+    /// The PEM source contains no usable certificate.
     #[error("{0} contains no usable PEM certificate")]
     InvalidCertificate(String, #[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The text is no private key.
+    /// The PEM source contains no usable private key.
     #[error("{0} contains no usable, unencrypted PEM private key")]
     InvalidKey(String, #[source] PemError),
-    /// Certificate and key do not fit.
+    /// The client certificate and key cannot be used together.
     #[error("the client certificate and its key cannot be used together")]
     InvalidKeyPair(#[source] tls::TlsSetupError),
     /// Another setting cannot be used, such as the server name.
@@ -74,16 +74,16 @@ pub enum ClientTlsError {
     /// The directory has no certificate.
     #[error("{} contains no PEM certificate", .0.display())]
     EmptyDirectory(PathBuf),
-    /// The system has no certificate authorities and none were named.
+    /// No CA is configured, and the system has none.
     #[error("the system has no trusted CA certificates; specify one with -ca-cert or VAULT_CACERT")]
     NoRoots,
 }
 
 impl ClientTlsSettings {
-    /// From PEM texts as they come over the API; the empty text is none.
+    /// Builds settings from PEM strings received through the API. An empty string means unset.
     ///
     /// # Errors
-    /// A text that is no certificate or key.
+    /// A certificate, the key or the server name is invalid.
     pub fn from_pem(
         ca: &str,
         client_cert: &str,
@@ -92,21 +92,21 @@ impl ClientTlsSettings {
     ) -> Result<Self, ClientTlsError> {
         let inline =
             |text: &str| PemSource::Inline(Arc::new(Zeroizing::new(text.as_bytes().to_vec())));
-        let parameters = Self {
+        let settings = Self {
             ca: (!ca.is_empty()).then(|| inline(ca)),
             client_identity: (!client_cert.is_empty() || !client_key.is_empty())
                 .then(|| (inline(client_cert), inline(client_key))),
             server_name: (!server_name.is_empty()).then(|| server_name.to_owned()),
             ..Self::default()
         };
-        parameters.validate()?;
-        Ok(parameters)
+        settings.validate()?;
+        Ok(settings)
     }
 
-    /// Reads and parses everything that is named, so that mistakes show before the first connection.
+    /// Checks the CA, the server name and the client identity, so that errors surface before the first connection.
     ///
     /// # Errors
-    /// The first thing that cannot be used.
+    /// The first setting that is unreadable or invalid.
     pub fn validate(&self) -> Result<(), ClientTlsError> {
         if let Some(ca) = &self.ca {
             verifier_for_ca(ca)?;
@@ -117,10 +117,10 @@ impl ClientTlsSettings {
         self.identity().map(drop)
     }
 
-    /// The rustls configuration; offers HTTP/1.1 only.
+    /// Builds the rustls configuration, which offers only HTTP/1.1.
     ///
     /// # Errors
-    /// As [`ClientTlsSettings::validate`], or no certificate authority at all.
+    /// As [`ClientTlsSettings::validate`], or there is no trusted CA.
     pub(crate) fn client_config(&self) -> Result<ClientConfig, ClientTlsError> {
         let verifier = self.verifier()?.with_names(self.server_name.as_slice())?;
         let mut config = tls::client_config(Arc::new(verifier), self.identity()?)?;
@@ -128,7 +128,7 @@ impl ClientTlsSettings {
         Ok(config)
     }
 
-    /// For plain HTTP, where reqwest still needs a configuration: it reads no file and trusts no server.
+    /// A configuration for plain HTTP, where reqwest still requires one. It reads no file and trusts no server.
     pub(super) fn placeholder_config() -> Result<ClientConfig, ClientTlsError> {
         let verifier = ServerVerifier::new(ServerVerificationMode::Full, Vec::new())?;
         Ok(tls::client_config(Arc::new(verifier), None)?)
@@ -160,23 +160,24 @@ impl ClientTlsSettings {
             return Ok(None);
         };
         let chain = read_certificates(cert)?;
-        let private_key = pem::private_key(&read_pem(key)?);
-        let private_key =
-            private_key.map_err(|error| ClientTlsError::InvalidKey(format!("{key:?}"), error))?;
+        let private_key = pem::private_key(&read_pem(key)?)
+            .map_err(|error| ClientTlsError::InvalidKey(format!("{key:?}"), error))?;
         tls::identity(chain, private_key)
             .map(Some)
             .map_err(ClientTlsError::InvalidKeyPair)
     }
 }
 
-/// What a refused handshake means. rustls prints several of its errors as Rust values.
+/// Explains a handshake failure to the user. rustls prints several of its errors as Rust values.
 pub(super) fn describe_handshake_error(error: &Error) -> String {
-    let reason = if let Error::InvalidCertificate(certificate_error) = error {
+    if let Error::InvalidCertificate(certificate_error) = error {
         let Some(reason) = describe_certificate_error(certificate_error) else {
             return error.to_string();
         };
         return format!("invalid peer certificate: {reason}");
-    } else if matches!(error, Error::InvalidMessage(_)) {
+    }
+
+    let reason = if matches!(error, Error::InvalidMessage(_)) {
         "the response is not TLS; if the server has tls_disable, use an http:// address"
     } else if *error == Error::AlertReceived(AlertDescription::CertificateRequired) {
         "the server requires a client certificate"
@@ -201,20 +202,22 @@ fn describe_certificate_error(error: &CertificateError) -> Option<&'static str> 
         Some("it is signed by an unknown authority; check the configured CA certificate")
     } else if matches!(error, CertificateError::BadSignature) {
         Some(
-            "it is not signed by the configured CA certificate, although that has its issuer's name",
+            "it is not signed by the configured CA certificate, although that has its issuer's \
+             name",
         )
     } else if matches!(error, CertificateError::BadEncoding) {
         Some("it cannot be parsed")
     } else if format!("{error:?}").contains("CaUsedAsEndEntity") {
         Some(
-            "it is a CA certificate that is neither configured as trusted nor signed directly by one that is",
+            "it is a CA certificate that is neither configured as trusted nor signed directly by \
+             one that is",
         )
     } else {
         None
     }
 }
 
-/// Text between the blocks may be in any encoding.
+/// Decodes lossily, because text between PEM blocks may be in any encoding.
 fn decode_lossy(bytes: &[u8]) -> Zeroizing<String> {
     Zeroizing::new(String::from_utf8_lossy(bytes).into_owned())
 }
@@ -245,7 +248,7 @@ fn verifier_for_ca(ca: &PemSource) -> Result<ServerVerifier, ClientTlsError> {
         .map_err(|error| ClientTlsError::InvalidCertificate(format!("{ca:?}"), error.into()))
 }
 
-/// The certificates of every file in a directory; other files are ignored.
+/// Reads the certificates of every file in a directory. Files without certificates are ignored.
 fn read_ca_directory(dir: &Path) -> Result<Vec<CertificateDer<'static>>, ClientTlsError> {
     let read_error = |source| ClientTlsError::Read {
         path: dir.to_owned(),

@@ -1,8 +1,8 @@
-//! Bodies of any length: a snapshot to a file, a file to the server, a log as it is written.
+//! Streams bodies of any length: downloads a snapshot, uploads a file, or follows a log.
 //!
 //! Invariants
-//! - Nothing is in memory as a whole, and nothing is retried.
-//! - A download that stalls for the client's timeout fails; there is no limit on the whole.
+//! - A streamed body is never held in memory as a whole, and no request is retried.
+//! - A download fails if it stalls for the client's timeout. Its total duration is not limited.
 
 use std::{
     io::{self, Write},
@@ -25,7 +25,7 @@ use crate::{HttpClient, HttpClientError, client::parse_url, transport::collect_b
 const CHUNK_BYTES: usize = 256 << 10;
 
 impl HttpClient {
-    /// `GET`s `url`; the body of a success goes to `sink`, that of a refusal is in the response.
+    /// `GET`s `url`. The body of a successful response is written to `sink`; that of an error response is returned.
     ///
     /// # Errors
     /// See [`HttpClientError`].
@@ -39,7 +39,7 @@ impl HttpClient {
             .await
     }
 
-    /// As [`HttpClient::download`], for a body that may be silent for any time.
+    /// Like [`HttpClient::download`], but the body may stay idle indefinitely.
     ///
     /// # Errors
     /// See [`HttpClientError`].
@@ -53,7 +53,7 @@ impl HttpClient {
             .await
     }
 
-    /// `POST`s the content of `file` to `url`. The response may take as long as the server works on it.
+    /// `POST`s the content of `file` to `url`. There is no timeout for the response headers, because processing may take long.
     ///
     /// # Errors
     /// See [`HttpClientError`].
@@ -63,7 +63,8 @@ impl HttpClient {
         headers: &HeaderMap,
         file: &Path,
     ) -> Result<Response<Bytes>, HttpClientError> {
-        let (mut url, mut headers) = (parse_url(url)?, headers.clone());
+        let mut url = parse_url(url)?;
+        let mut headers = headers.clone();
         for _ in 0..=MAX_REDIRECTS {
             let (body, len) = file_body(file).await.map_err(HttpClientError::FileIo)?;
             headers.insert(CONTENT_LENGTH, HeaderValue::from(len));
@@ -78,7 +79,7 @@ impl HttpClient {
         Err(HttpClientError::TooManyRedirects)
     }
 
-    /// As [`HttpClient::upload`], for a body of unknown length. `open` starts it again after a redirect. An error in it aborts the request.
+    /// Like [`HttpClient::upload`], for a body of unknown length. `open_body` is called again after a redirect. An error in the stream aborts the request.
     ///
     /// # Errors
     /// See [`HttpClientError`].
@@ -119,6 +120,7 @@ impl HttpClient {
                 self.transport
                     .send(&Method::GET, &url, headers, Body::default());
             let mut response = with_timeout(self.timeout, pending_response).await??;
+
             if response.status().is_success() {
                 let interrupted = |error| HttpClientError::interrupted(&error);
                 while let Some(data) = with_timeout(idle_timeout, response.chunk())
@@ -129,6 +131,7 @@ impl HttpClient {
                 }
                 return Ok(Response::<Body>::from(response).map(|_| Bytes::new()));
             }
+
             let response = with_timeout(self.timeout, collect_body(response)).await??;
             match self.redirect_target(&url, &Method::GET, &response)? {
                 Some(next) => url = next,
@@ -148,7 +151,7 @@ async fn with_timeout<T>(
         .map_err(|_elapsed| HttpClientError::Timeout)
 }
 
-/// A file's content as a body, and its length.
+/// Returns a body that streams the file, and the file's length.
 async fn file_body(file: &Path) -> io::Result<(Body, u64)> {
     let file = tokio::fs::File::open(file).await?;
     let len = file.metadata().await?.len();

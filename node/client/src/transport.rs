@@ -1,7 +1,6 @@
-//! One request over one connection, by reqwest: directly, through a proxy, or to a Unix socket.
+//! Sends one request over one connection with reqwest: directly, through a proxy, or to a Unix socket.
 //!
-//! Invariant: reqwest neither retries, redirects nor reuses a connection. A write on a connection that the server has closed meanwhile
-//! would have an unknown outcome.
+//! Invariant: reqwest never retries, follows a redirect or reuses a connection. A write on a connection that the server has already closed would have an unknown outcome.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -17,7 +16,7 @@ use url::Url;
 use super::{ClientTlsSettings, HttpClientError, OutboundProxies};
 use crate::limits::MAX_BODY_BYTES;
 
-/// What stands for the Unix socket in URLs, as in Vault.
+/// The placeholder URL of the Unix socket, as in Vault.
 pub const UNIX_SOCKET_URL: &str = "http://localhost";
 const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -25,10 +24,18 @@ const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone, PartialEq)]
 enum ConnectionRoute {
     Direct,
-    /// To this host, whatever the URL says: reqwest takes the SNI name from the URL, so that has the TLS server name.
+    /// Connects to this host instead of the URL's. reqwest takes the SNI name from the URL, so the URL carries the TLS server name.
     SniOverride(String),
     Proxy(Url),
     UnixSocket(PathBuf),
+}
+
+/// A reqwest client and the parameters that it was built for.
+#[derive(Clone)]
+struct CachedClient {
+    route: ConnectionRoute,
+    has_tls: bool,
+    client: reqwest::Client,
 }
 
 #[derive(Clone)]
@@ -37,8 +44,8 @@ pub(super) struct HttpTransport {
     pub(super) socket: Option<PathBuf>,
     tls: ClientTlsSettings,
     connect_timeout: Duration,
-    /// The client of the last request, with its route and whether it speaks TLS.
-    cached_client: Option<(ConnectionRoute, bool, reqwest::Client)>,
+    /// The client that the last request used.
+    cached_client: Option<CachedClient>,
 }
 
 impl HttpTransport {
@@ -47,13 +54,13 @@ impl HttpTransport {
             proxies: OutboundProxies::default(),
             socket: None,
             tls,
-            // Before the request's deadline, so that "not sent" is not reported as an unknown outcome.
+            // Expires before the request's deadline, so that an unsent request is not reported as having an unknown outcome.
             connect_timeout: MAX_CONNECT_TIMEOUT.min(timeout - timeout / 10),
             cached_client: None,
         }
     }
 
-    /// Returns when the head of the response has arrived.
+    /// Sends a request, and returns when the response headers have arrived.
     pub(super) async fn send(
         &mut self,
         method: &Method,
@@ -64,8 +71,8 @@ impl HttpTransport {
         let (route, target) = self.route(url)?;
         let mut headers = headers.clone();
         let host = &url[url::Position::BeforeHost..url::Position::AfterPort];
-        let host = HeaderValue::from_str(host);
-        let host = host.map_err(|_| HttpClientError::InvalidAddress(url.to_string()))?;
+        let host = HeaderValue::from_str(host)
+            .map_err(|_| HttpClientError::InvalidAddress(url.to_string()))?;
         headers.insert(HOST, host);
         let client = self.client_for_route(&route, url)?;
         let request = client.request(method.clone(), target);
@@ -76,7 +83,7 @@ impl HttpTransport {
             })
     }
 
-    /// The route to `url`, and the URL for reqwest.
+    /// Returns the route to `url`, and the URL to pass to reqwest.
     fn route(&self, url: &Url) -> Result<(ConnectionRoute, Url), HttpClientError> {
         if let Some(path) = &self.socket
             && url.origin().ascii_serialization() == UNIX_SOCKET_URL
@@ -106,11 +113,13 @@ impl HttpTransport {
     ) -> Result<reqwest::Client, HttpClientError> {
         let has_tls = url.scheme() == "https"
             || matches!(route, ConnectionRoute::Proxy(proxy) if proxy.scheme() == "https");
-        if let Some((cached_route, had_tls, client)) = &self.cached_client
-            && (cached_route, *had_tls) == (route, has_tls)
+        if let Some(cached) = &self.cached_client
+            && cached.route == *route
+            && cached.has_tls == has_tls
         {
-            return Ok(client.clone());
+            return Ok(cached.client.clone());
         }
+
         let tls = if has_tls {
             self.tls.client_config()?
         } else {
@@ -137,13 +146,18 @@ impl HttpTransport {
             }
             ConnectionRoute::UnixSocket(path) => builder.unix_socket(path.clone()),
         };
+
         let client = builder.build().map_err(to_client_error)?;
-        self.cached_client = Some((route.clone(), has_tls, client.clone()));
+        self.cached_client = Some(CachedClient {
+            route: route.clone(),
+            has_tls,
+            client: client.clone(),
+        });
         Ok(client)
     }
 }
 
-/// Reads the whole body.
+/// Reads the whole body, up to [`MAX_BODY_BYTES`].
 pub(super) async fn collect_body(
     response: reqwest::Response,
 ) -> Result<Response<Bytes>, HttpClientError> {
@@ -155,7 +169,7 @@ pub(super) async fn collect_body(
     }
 }
 
-/// Where a connection goes, without any password.
+/// Describes the destination for error messages, omitting any password.
 fn describe_destination(route: &ConnectionRoute, url: &Url) -> String {
     let host = |url: &Url| url[url::Position::BeforeHost..url::Position::AfterPort].to_owned();
     match route {
@@ -172,7 +186,7 @@ impl Resolve for FixedHostResolver {
     fn resolve(&self, _: Name) -> Resolving {
         let host = self.0.clone();
         Box::pin(async move {
-            // reqwest puts the URL's port in place of 0.
+            // reqwest replaces port 0 with the URL's port.
             let addresses: Addrs = Box::new(tokio::net::lookup_host((host, 0)).await?);
             Ok(addresses)
         })

@@ -1,10 +1,10 @@
-//! Addresses to bind and to advertise.
+//! Parses the addresses that a node binds and advertises.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 
 use super::sockaddr;
 
-/// Expands the templates in `text` and parses the result, which an error then shows.
+/// Expands the address templates in `text` and parses the result. A parse error includes the expansion.
 pub(super) fn expand_and_parse<T>(
     text: &str,
     parse: impl FnOnce(&str) -> Result<T, String>,
@@ -19,7 +19,7 @@ pub(super) fn expand_and_parse<T>(
     })
 }
 
-/// `scheme://host:port` of a URL.
+/// Returns the `scheme://host:port` part of a URL.
 pub fn without_path(url: &str) -> &str {
     let third_slash = url.match_indices('/').nth(2);
     third_slash
@@ -27,7 +27,7 @@ pub fn without_path(url: &str) -> &str {
         .unwrap_or(url)
 }
 
-/// An address to bind: `host:port`, `[v6]:port`, or `:port` for every interface.
+/// Parses `host:port`, `[v6]:port`, or `:port` for all interfaces.
 pub(super) fn parse_bind_address(text: &str) -> Result<SocketAddr, String> {
     if let Some(port) = text.strip_prefix(':') {
         let port = parse_port(port).ok_or("has no valid port")?;
@@ -37,7 +37,7 @@ pub(super) fn parse_bind_address(text: &str) -> Result<SocketAddr, String> {
         return Ok(address);
     }
     let (host, port) = split_host_port(text)?;
-    // A name, usually "localhost": resolved once, here.
+    // A host name, usually "localhost", is resolved only once, here.
     (host, port)
         .to_socket_addrs()
         .ok()
@@ -45,7 +45,7 @@ pub(super) fn parse_bind_address(text: &str) -> Result<SocketAddr, String> {
         .ok_or_else(|| "does not resolve to an address".to_owned())
 }
 
-/// `host:port` with a port; brackets around IPv6.
+/// Splits `host:port`. The port is required, and an IPv6 address must be in brackets.
 pub(super) fn split_host_port(text: &str) -> Result<(&str, u16), String> {
     let (host, port) = text
         .rsplit_once(':')
@@ -65,7 +65,7 @@ fn parse_port(text: &str) -> Option<u16> {
     text.parse().ok().filter(|port| *port != 0)
 }
 
-/// A URL of a node as given to others.
+/// A URL that a node advertises.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct NodeUrl {
     pub(super) scheme: String,
@@ -86,7 +86,7 @@ impl std::fmt::Display for NodeUrl {
 }
 
 impl NodeUrl {
-    /// `http://` or `https://`, host, optional port, optional path.
+    /// Parses `http://` or `https://`, followed by a host, an optional port and an optional path.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let (scheme, rest) = text
             .split_once("://")
@@ -97,6 +97,7 @@ impl NodeUrl {
             "http" => 80,
             _ => return Err("must start with https:// or http://".to_owned()),
         };
+
         if rest.contains(['?', '#', '@']) {
             return Err("must have no user, query or fragment".to_owned());
         }
@@ -104,6 +105,7 @@ impl NodeUrl {
         if !path.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("has a path with a character that must be percent-encoded".to_owned());
         }
+
         let has_port = rest
             .rsplit_once(':')
             .is_some_and(|(_, port)| !port.ends_with(']'));
@@ -114,6 +116,7 @@ impl NodeUrl {
             split_host_port(&with_port)?;
             (rest, default_port)
         };
+
         Ok(Self {
             scheme,
             host: host.to_owned(),
@@ -122,7 +125,6 @@ impl NodeUrl {
         })
     }
 
-    /// The URL of an address.
     pub(super) fn from_socket_addr(scheme: &str, address: SocketAddr) -> Self {
         let host = match address.ip() {
             IpAddr::V4(ip) => ip.to_string(),
@@ -136,7 +138,7 @@ impl NodeUrl {
         }
     }
 
-    /// What Vault tells other nodes when only the API address is known: the next port, always TLS.
+    /// Vault's default cluster address for this API address: the next port, always with TLS.
     pub(super) fn default_cluster_url(&self) -> Option<Self> {
         Some(Self {
             scheme: "https".to_owned(),
@@ -147,9 +149,9 @@ impl NodeUrl {
     }
 }
 
-/// The address of this machine that it would use to reach others. Asks the routing table; nothing is sent.
+/// The source address of this host's default route. It only queries the routing table and sends no packet.
 pub(super) fn default_route_ip() -> Option<IpAddr> {
-    // Documentation addresses (RFC 5737, RFC 3849): routed by default, never answered.
+    // Documentation addresses (RFC 5737, RFC 3849) match the default route and belong to no host.
     let v4 = (
         IpAddr::from(Ipv4Addr::UNSPECIFIED),
         IpAddr::from(Ipv4Addr::new(192, 0, 2, 1)),

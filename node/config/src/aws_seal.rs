@@ -1,6 +1,6 @@
 //! `seal "awskms"`: the seal key is encrypted by a key in AWS KMS.
 //!
-//! Source: Vault's seal of that name, whose settings and variables are taken.
+//! Source: the settings and environment variables follow Vault's seal of the same name.
 
 use super::{
     CloudSealKey, SealSettings,
@@ -41,12 +41,14 @@ const TOKEN_FILE_VARIABLE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 pub(super) fn parse_stanza(reader: SealStanzaReader<'_>) -> Option<SealSettings> {
     let mut cloud = CloudSealReader::new(reader);
     let id = cloud.take_required_name(KMS_KEY_ID, "-_:/");
-    // A named seal has its own variables, but the machine's region is still its default.
+    // A named seal has its own variables, but still defaults to the host's region. An ARN contains its own region.
     let region = cloud.take_name(REGION, "-").or_else(|| {
+        if id.starts_with("arn:") {
+            return None;
+        }
         let environment = &cloud.reader.section.environment;
         let mut names = REGION.unprefixed_variables.iter();
-        let host_region = names.find_map(|name| environment.get(name));
-        host_region.filter(|_| !id.starts_with("arn:"))
+        names.find_map(|name| environment.get(name))
     });
     let role_arn = configure_credentials(&mut cloud);
     let key = AwsKmsKey {
@@ -57,7 +59,7 @@ pub(super) fn parse_stanza(reader: SealStanzaReader<'_>) -> Option<SealSettings>
     cloud.finish(CloudSealKey::Aws(key), ENDPOINT, &[])
 }
 
-/// Makes the source that the stanza names the first of the chain. Returns the role to assume afterwards.
+/// Puts the stanza's credential source first in the credential chain. Returns the role to assume with the resulting credentials.
 fn configure_credentials(cloud: &mut CloudSealReader<'_>) -> Option<String> {
     let [access_key, secret_key, session_token] =
         [ACCESS_KEY, SECRET_KEY, SESSION_TOKEN].map(|setting| cloud.take_secret(setting));
@@ -72,6 +74,7 @@ fn configure_credentials(cloud: &mut CloudSealReader<'_>) -> Option<String> {
     if access_key.is_some() != secret_key.is_some() {
         cloud.add_error("access_key and secret_key must be set together");
     }
+
     let has_source = access_key.is_some() || file.is_some() || profile.is_some();
     let has_token = token_file.is_some()
         || cloud
@@ -82,6 +85,7 @@ fn configure_credentials(cloud: &mut CloudSealReader<'_>) -> Option<String> {
             .is_some();
     let is_web_identity =
         !has_source && (token_file.is_some() || (has_token && role_arn.is_some()));
+
     cloud.set_variable("AWS_ACCESS_KEY_ID", access_key);
     cloud.set_variable("AWS_SECRET_ACCESS_KEY", secret_key);
     cloud.set_variable("AWS_SESSION_TOKEN", session_token);
@@ -89,12 +93,16 @@ fn configure_credentials(cloud: &mut CloudSealReader<'_>) -> Option<String> {
     cloud.set_variable("AWS_PROFILE", profile);
     cloud.set_variable("AWS_ROLE_SESSION_NAME", session_name);
     cloud.set_variable(TOKEN_FILE_VARIABLE, token_file);
+
+    // Hide the process's own credentials, which the chain would otherwise prefer.
     if has_source || is_web_identity {
         cloud.hide_variables(&["AWS_ACCESS_KEY_ID", "AWS_ACCESS_KEY", "AWS_SESSION_TOKEN"]);
     }
     if !is_web_identity {
         return role_arn;
     }
+
+    // With web identity, the chain assumes the role itself, and must not find a profile first.
     cloud.hide_variables(&[
         "AWS_PROFILE",
         "AWS_DEFAULT_PROFILE",

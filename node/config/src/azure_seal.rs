@@ -1,6 +1,6 @@
 //! `seal "azurekeyvault"`: the seal key is encrypted by a key in Azure Key Vault or Managed HSM.
 //!
-//! Source: Vault's seal of that name, whose settings and variables are taken.
+//! Source: the settings and environment variables follow Vault's seal of the same name.
 
 use strongroom_cloud::azure::AzureCloud;
 
@@ -35,6 +35,7 @@ pub(super) fn parse_stanza(reader: SealStanzaReader<'_>) -> Option<SealSettings>
     let mut cloud = CloudSealReader::new(reader);
     let [vault, name] = [VAULT_NAME, KEY_NAME]
         .map(|setting| cloud.take_required_name(setting, "-").to_ascii_lowercase());
+
     let environment = AzureCloud::from_name(&cloud.take_string(ENVIRONMENT).unwrap_or_default());
     if environment.is_none() {
         cloud.add_error(
@@ -54,21 +55,21 @@ pub(super) fn parse_stanza(reader: SealStanzaReader<'_>) -> Option<SealSettings>
         .as_deref()
         .unwrap_or(default_suffix)
         .to_ascii_lowercase();
-    let (tenant_id, client_id) = (
-        cloud.take_name(TENANT_ID, "-."),
-        cloud.take_string(CLIENT_ID),
-    );
+
+    let tenant_id = cloud.take_name(TENANT_ID, "-.");
+    let client_id = cloud.take_string(CLIENT_ID);
     let secret = cloud.take_secret(CLIENT_SECRET);
     if secret.is_some() && (tenant_id.is_none() || client_id.is_none()) {
         cloud.add_error("client_secret requires tenant_id and client_id");
     }
     cloud.set_variable("AZURE_CLIENT_SECRET", secret);
     if client_id.is_some() {
-        // It would be another application's.
+        // A secret in the process environment would belong to a different application.
         cloud.hide_variables(&["AZURE_CLIENT_SECRET"]);
     }
     cloud.set_variable("AZURE_TENANT_ID", tenant_id);
     cloud.set_variable("AZURE_CLIENT_ID", client_id);
+
     let key = AzureKeyVaultKey {
         vault_url: format!("https://{vault}.{suffix}"),
         name,

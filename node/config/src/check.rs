@@ -1,6 +1,6 @@
-//! From merged entries to a [`ServerConfig`]: the top level, and how the parts fit together.
+//! Builds a [`ServerConfig`] from the merged entries: parses the top-level settings and checks that the stanzas are consistent.
 //!
-//! Goes on after a mistake, with a stand-in, so that all of them are found in one run.
+//! Parsing continues with a placeholder after an error, so that one run reports all errors.
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -57,7 +57,7 @@ settings! {
     UI: bool = Setting::new("ui", false).env("UI");
 }
 
-/// Checks everything. `None` only together with problems.
+/// Parses and validates all settings. Returns `None` only after reporting an error.
 pub(super) fn build_config(
     entries: Vec<ConfigEntry>,
     environment: &Environment,
@@ -79,12 +79,13 @@ pub(super) fn build_config(
     {
         report.add_error(
             &SettingOrigin::Unlocated,
-            "storage \"inmem\" cannot record rejected PINs, and a few of them lock an HSM: use storage \"raft\" with seal \"pkcs11\"",
+            "storage \"inmem\" cannot record rejected PINs, and a few of them lock an HSM: use \
+             storage \"raft\" with seal \"pkcs11\"",
         );
     }
 
-    let api_addr = top.take_string(API_ADDR, report);
-    let api_addr = api_addr
+    let api_addr = top
+        .take_string(API_ADDR, report)
         .or_else(|| legacy_api_addr(environment))
         .or(advertised.api_addr);
     let cluster_addr = top
@@ -92,15 +93,8 @@ pub(super) fn build_config(
         .or(advertised.cluster_addr);
     let api_url = resolve_api_url(api_addr, &listeners, report);
     let cluster_url = resolve_cluster_url(cluster_addr, api_url.as_ref(), report);
-
-    if let Some(own_api_addr) = api_url.as_ref().map(ToString::to_string)
-        && all_seals().any(
-            |seal| matches!(seal, SealSettings::Transit(seal) if seal.address == own_api_addr.trim_end_matches('/')),
-        )
-    {
-        let message =
-            "seal \"transit\": address points to this node; a sealed node cannot unseal itself";
-        report.add_error(&SettingOrigin::Unlocated, message);
+    if let (Some(seals), Some(api_url)) = (&seals, &api_url) {
+        reject_transit_seal_on_self(seals, api_url, report);
     }
 
     let cluster_name = top.take_string(CLUSTER_NAME, report).map(|name| name.value);
@@ -117,6 +111,7 @@ pub(super) fn build_config(
     let log_file = log::take_log_file_options(&mut top, report);
     let disable_mlock = top.take_flag(DISABLE_MLOCK, report);
     let ui = top.take_flag(UI, report);
+
     let has_hsm = seals.is_none() || all_seals().any(|seal| seal.hsm().is_some());
     let augments_entropy = entropy::parse_stanza(&mut top, has_hsm, report);
     let persistent_storage = storage.as_ref().filter(|storage| !storage.is_temporary);
@@ -125,6 +120,7 @@ pub(super) fn build_config(
         persistent_storage.map(|storage| storage.path.as_path()),
         report,
     );
+
     let lease_limits = take_lease_limits(&mut top, report);
     let telemetry = telemetry::parse_stanza(&mut top, report);
     let pid_file = top
@@ -162,11 +158,25 @@ pub(super) fn build_config(
     })
 }
 
-/// `API_ADDR` by its older names.
+/// Reads `API_ADDR` from the environment under its legacy names.
 fn legacy_api_addr(environment: &Environment) -> Option<WithOrigin<String>> {
     let mut names = ["REDIRECT_ADDR", "ADVERTISE_ADDR"].into_iter();
     let (name, value) = names.find_map(|name| environment.find_prefixed(name))?;
     Some(WithOrigin::new(value, SettingOrigin::Env(name)))
+}
+
+fn reject_transit_seal_on_self(seals: &SealStanzas, api_url: &NodeUrl, report: &mut ConfigReport) {
+    let api_addr = api_url.to_string();
+    let own_address = api_addr.trim_end_matches('/');
+    let points_to_self = |seal: &SealSettings| {
+        matches!(seal, SealSettings::Transit(transit)
+            if transit.address == own_address)
+    };
+    if seals.iter().any(points_to_self) {
+        let message =
+            "seal \"transit\": address points to this node; a sealed node cannot unseal itself";
+        report.add_error(&SettingOrigin::Unlocated, message);
+    }
 }
 
 fn reject_ha_storage(top: &mut ConfigSection, report: &mut ConfigReport) {
@@ -182,7 +192,7 @@ fn reject_ha_storage(top: &mut ConfigSection, report: &mut ConfigReport) {
     }
 }
 
-/// One of the words that `wanted` lists, or the default.
+/// Parses a setting with fixed values, which `expected` lists for the error message. Falls back to the default.
 fn take_enum<T: Copy>(
     top: &mut ConfigSection,
     setting: Setting<T>,
@@ -199,7 +209,7 @@ fn take_enum<T: Copy>(
     })
 }
 
-/// How long things are valid that are given out, where their mount does not say.
+/// The default and maximum TTL of tokens and leases whose mount sets none. Zero counts as unset.
 fn take_lease_limits(top: &mut ConfigSection, report: &mut ConfigReport) -> LeaseLimits {
     let default = top.take_duration(DEFAULT_LEASE_TTL, report);
     let max = top.take_duration(MAX_LEASE_TTL, report);
@@ -209,12 +219,14 @@ fn take_lease_limits(top: &mut ConfigSection, report: &mut ConfigReport) -> Leas
             .map(|ttl| ttl.value)
             .filter(|ttl| !ttl.is_zero())
     };
+
     let max_ttl = nonzero(&max).unwrap_or(MAX_LEASE_TTL.default);
     let fallback_ttl = DEFAULT_LEASE_TTL.default.min(max_ttl);
     let limits = LeaseLimits {
         default: nonzero(&default).unwrap_or(fallback_ttl).as_secs(),
         longest: max_ttl.as_secs(),
     };
+
     if nonzero(&default).is_some_and(|default| default > max_ttl)
         && let Some(offending) = default.or(max)
     {
@@ -229,8 +241,7 @@ fn take_lease_limits(top: &mut ConfigSection, report: &mut ConfigReport) -> Leas
     limits
 }
 
-/// What clients are told. Without a setting: the first listener, and this machine's address if that one is for all
-/// of them.
+/// The URL advertised to clients. It defaults to the first listener's address, or to this host's address if that listener binds all interfaces.
 fn resolve_api_url(
     setting: Option<WithOrigin<String>>,
     listeners: &[ListenerConfig],
@@ -243,6 +254,7 @@ fn resolve_api_url(
         }
         return parsed.ok();
     }
+
     let first = listeners.first();
     let scheme = match first {
         Some(listener) if listener.tls.is_none() => "http",
@@ -252,10 +264,12 @@ fn resolve_api_url(
     if !address.ip().is_unspecified() {
         return Some(NodeUrl::from_socket_addr(scheme, address));
     }
+
     let Some(ip) = default_route_ip() else {
         report.add_error(
             &SettingOrigin::Unlocated,
-            "api_addr must be set: the listener binds all interfaces, and this host's address cannot be determined",
+            "api_addr must be set: the listener binds all interfaces, and this host's address \
+             cannot be determined",
         );
         return None;
     };
@@ -267,7 +281,7 @@ fn resolve_api_url(
     Some(url)
 }
 
-/// What other nodes are told: a URL or `host:port`; always TLS.
+/// The URL advertised to other nodes. The setting is a URL or `host:port`; the result is always `https`.
 fn resolve_cluster_url(
     setting: Option<WithOrigin<String>>,
     api: Option<&NodeUrl>,
@@ -278,7 +292,8 @@ fn resolve_cluster_url(
         if default.is_none() {
             report.add_error(
                 &SettingOrigin::Unlocated,
-                "cluster_addr must be set: api_addr uses the highest port, so no default can be derived",
+                "cluster_addr must be set: api_addr uses the highest port, so no default can be \
+                 derived",
             );
         }
         return default;
@@ -301,7 +316,7 @@ fn parse_cluster_url(text: &str) -> Result<NodeUrl, String> {
         return Err("must include a port".to_owned());
     }
     Ok(NodeUrl {
-        // As in Vault, scheme and path are taken and do not matter: nodes always speak TLS.
+        // As in Vault, the scheme and path are accepted but ignored: nodes always use TLS.
         scheme: "https".to_owned(),
         path: String::new(),
         ..url

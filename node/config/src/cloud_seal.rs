@@ -1,8 +1,8 @@
-//! What the stanzas of the cloud seals have in common.
+//! Parsing that the stanzas of the cloud seals share.
 //!
 //! Invariants
-//! - No secret is in a message.
-//! - A name of a key is checked here, so that it can be part of a URL.
+//! - No message contains a secret.
+//! - Key names are validated here, so that they are safe to use in a URL.
 
 use std::{path::Path, sync::Arc};
 
@@ -15,7 +15,7 @@ use crate::{
     seal_reader::{SealStanzaReader, read_secret_file},
 };
 
-/// The longest name of a key, in bytes. With its version it must fit the 255 of a seal record.
+/// Maximum length of a key's full name. With the key's version, it must fit in the 255 bytes of a seal record.
 const MAX_KEY_NAME_BYTES: usize = 220;
 
 /// Reads the settings of a cloud seal.
@@ -43,7 +43,7 @@ impl<'a> CloudSealReader<'a> {
         self.reader.take_string(setting).map(|text| text.value)
     }
 
-    /// A name of letters, digits and `punctuation`.
+    /// Takes a name that may contain only letters, digits and `punctuation`.
     pub(super) fn take_name(&mut self, setting: Setting, punctuation: &str) -> Option<String> {
         let configured = self.reader.take_string(setting)?;
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || punctuation.contains(c);
@@ -64,9 +64,10 @@ impl<'a> CloudSealReader<'a> {
         })
     }
 
-    /// A secret, or `file://PATH` or `env://NAME`.
+    /// Takes a secret, given inline or as `file://PATH` or `env://NAME`.
     pub(super) fn take_secret(&mut self, setting: Setting) -> Option<Secret> {
-        let (configured, key) = (self.reader.take_secret(setting)?, setting.key);
+        let configured = self.reader.take_secret(setting)?;
+        let key = setting.key;
         let trimmed = |text: &str| Secret::from(encoding::trimmed(text).to_owned());
         let secret = if let Some(path) = configured.value.strip_prefix("file://") {
             let bytes = read_secret_file(key, Path::new(path));
@@ -94,7 +95,7 @@ impl<'a> CloudSealReader<'a> {
             .extend(value.map(|value| (name, Some(value.into()))));
     }
 
-    /// Hides the process's variables from the credential chain, unless they were set before.
+    /// Hides process environment variables from the credential chain. A value from an earlier [`Self::set_variable`] stays visible.
     pub(super) fn hide_variables(&mut self, names: &[&'static str]) {
         self.variables
             .extend(names.iter().map(|name| (*name, None)));
@@ -111,17 +112,21 @@ impl<'a> CloudSealReader<'a> {
         let is_valid =
             |url: &Url| matches!(url.scheme(), "http" | "https") && !text.contains(['?', '#', '@']);
         match Url::parse(&text).ok().filter(is_valid) {
-            None => self.reader.add_error(&configured.origin, "endpoint must be a URL such as https://host:port"),
+            None => self.reader.add_error(
+                &configured.origin,
+                "endpoint must be a URL such as https://host:port",
+            ),
             Some(url) if url.scheme() == "http" && !is_loopback(&url) => self.reader.add_warning(
                 &configured.origin,
-                "endpoint does not use TLS: an attacker between this node and the service can obtain the seal key",
+                "endpoint does not use TLS: an attacker between this node and the service can \
+                 obtain the seal key",
             ),
             Some(_) => {}
         }
         Some(text)
     }
 
-    /// `None`: a mistake was reported. `known` are Vault's settings that have no effect.
+    /// Returns `None` if an error was reported. `ignored` lists Vault's settings that have no effect, with the reasons.
     pub(super) fn finish(
         mut self,
         key: CloudSealKey,
@@ -140,7 +145,9 @@ impl<'a> CloudSealReader<'a> {
         }
         let SealStanzaReader { section, report } = self.reader;
         section.finish(ignored, report);
-        (report.errors.len() == self.initial_error_count)
-            .then(|| SealSettings::Cloud(Arc::new(seal)))
+        if report.errors.len() > self.initial_error_count {
+            return None;
+        }
+        Some(SealSettings::Cloud(Arc::new(seal)))
     }
 }

@@ -1,4 +1,4 @@
-//! The whole configuration.
+//! The complete server configuration.
 
 use std::{net::SocketAddr, path::PathBuf};
 
@@ -9,54 +9,54 @@ use crate::{
 use strongroom_core::mounts::LeaseLimits;
 use strongroom_telemetry::log_file::LogFileOptions;
 
-/// Everything a node is told by its operator, checked.
+/// A node's validated configuration.
 #[derive(Debug)]
 pub struct ServerConfig {
-    /// What it was read from; nothing for a development server.
+    /// The files and directories that it was loaded from. Empty for a development server.
     pub paths: Vec<PathBuf>,
-    /// Where clients connect by TCP; at least one, unless there is a Unix socket.
+    /// The TCP listeners. There is at least one, unless there is a Unix listener.
     pub listeners: Vec<ListenerConfig>,
     /// `listener "unix"`.
     pub unix_listeners: Vec<UnixListenerConfig>,
     /// `storage "raft"`.
     pub storage: RaftStorageConfig,
-    /// What protects the root key; of several seals, the first.
+    /// The seal that protects the root key. With multi-seal, the first by priority.
     pub seal: SealSettings,
-    /// Its name.
+    /// The name of `seal`.
     pub seal_name: String,
     /// The other enabled seals by priority, then those with `disabled = true`.
     pub other_seals: Vec<NamedSealSettings>,
     /// The seals are lost: the node waits for the shares of the break-glass key.
     pub break_glass: bool,
-    /// While this node leads, mounts write without seal wrap.
+    /// While this node is the leader, mount data is written without seal wrap.
     pub disable_sealwrap: bool,
-    /// `None` leaves it to the feature level and the import's state.
+    /// If `None`, the feature level and the state of the import decide.
     pub strict_policies: Option<bool>,
-    /// How clients reach this node: `scheme://host:port`, perhaps with a path; no trailing slash.
+    /// The URL that clients use: `scheme://host:port`, with an optional path and no trailing slash.
     pub api_addr: String,
-    /// How other nodes reach this node: `https://host:port`.
+    /// The URL that other nodes use: `https://host:port`.
     pub cluster_addr: String,
     /// The cluster's name; one is generated when absent.
     pub cluster_name: Option<String>,
     /// Least severe level that is logged.
     pub log_level: LogLevel,
-    /// Entries of the cache of stored values; `None`: by the memory there is.
+    /// Size of the storage cache, in entries. If `None`, it is derived from the available memory.
     pub cache_size: Option<u64>,
-    /// Threads for one kind of CPU-heavy work; `None`: by the number of processors.
+    /// Threads for one kind of CPU-intensive work. If `None`, it is derived from the number of processors.
     pub cpu_pool_threads: Option<usize>,
-    /// Form of the log lines.
+    /// Format of the log lines.
     pub log_format: LogFormat,
     /// `log_file` and its rotation.
     pub log_file: LogFileOptions,
-    /// `entropy "seal"`.
+    /// Whether `entropy "seal"` is configured.
     pub augments_entropy: bool,
-    /// Modules for managed keys.
+    /// PKCS#11 modules for managed keys.
     pub kms_libraries: Vec<strongroom_seal::hsm::managed::Library>,
     /// Do not lock memory.
     pub disable_mlock: bool,
-    /// Whether browsers get the console.
+    /// Whether the web console is served.
     pub ui: bool,
-    /// Where to write the process id.
+    /// The file to write the process ID to.
     pub pid_file: Option<PathBuf>,
     /// `default_lease_ttl` and `max_lease_ttl`.
     pub lease_limits: LeaseLimits,
@@ -65,7 +65,7 @@ pub struct ServerConfig {
 }
 
 impl ServerConfig {
-    /// All seals together. A running node may have reloaded others since.
+    /// All seals as configured at load time. A running node may have reloaded different ones since.
     pub fn seals(&self) -> SealStanzas {
         SealStanzas {
             first: NamedSealSettings {
@@ -78,7 +78,7 @@ impl ServerConfig {
         }
     }
 
-    /// The settings for requests of all listeners, Unix sockets included.
+    /// The HTTP settings of all listeners, including Unix sockets.
     pub fn all_listeners(&self) -> impl Iterator<Item = &ListenerConfig> {
         let unix = self.unix_listeners.iter().map(|listener| &listener.http);
         self.listeners.iter().chain(unix)
@@ -92,7 +92,7 @@ impl ServerConfig {
             .to_owned()
     }
 
-    /// The addresses to accept other nodes on, each once.
+    /// The addresses to listen on for other nodes, without duplicates.
     pub fn cluster_listen_addresses(&self) -> Vec<SocketAddr> {
         let mut addresses: Vec<SocketAddr> = Vec::new();
         for listener in &self.listeners {

@@ -1,6 +1,6 @@
-//! `entropy "seal"`: the HSM's random numbers beside the system's.
+//! `entropy "seal"`: augments the system's random numbers with the HSM's.
 //!
-//! Invariant: it is never pretended. Without an HSM the stanza is a mistake.
+//! Invariant: augmentation is never silently skipped. Without an HSM the stanza is an error.
 
 use super::{
     report::ConfigReport,
@@ -14,7 +14,7 @@ settings! {
     MODE = Setting::described("mode", "required");
 }
 
-/// Whether entropy is to be augmented.
+/// Returns whether entropy augmentation is enabled.
 pub(super) fn parse_stanza(
     top: &mut ConfigSection,
     has_hsm: bool,

@@ -1,4 +1,4 @@
-//! Fuzz target for the syntax of configuration files. It stops before the settings are checked, which opens files and resolves names.
+//! Fuzz target for the syntax of configuration files. It skips validation of the settings, which opens files and resolves names.
 
 use super::{
     report::ConfigReport,
@@ -10,7 +10,8 @@ use super::{
 pub fn seeds() -> Vec<Vec<u8>> {
     let files = [
         include_str!("../../../deploy/config/one-node.hcl"),
-        "a \"b\" c {\n  d = [-1.5, (true), null, { e = \"$${f}\", \"g\" : 2 }]\n  h = <<-E\n  i\n  E\n}\n",
+        "a \"b\" c {\n  d = [-1.5, (true), null, { e = \"$${f}\", \"g\" : 2 }]\n  \
+         h = <<-E\n  i\n  E\n}\n",
         r#"{"listener": [{"tcp": {"address": "\u00e4", "n": -1e3, "on": true, "off": null}}]}"#,
     ];
     files.map(Vec::from).into()

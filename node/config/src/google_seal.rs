@@ -1,6 +1,6 @@
 //! `seal "gcpckms"`: the seal key is encrypted by a key in Google Cloud KMS.
 //!
-//! Source: Vault's seal of that name, whose settings and variables are taken.
+//! Source: the settings and environment variables follow Vault's seal of the same name.
 
 use super::{
     CloudSealKey, SealSettings,
@@ -31,7 +31,7 @@ const IGNORED_SETTINGS: &[(&str, &str)] =
 
 pub(super) fn parse_stanza(reader: SealStanzaReader<'_>) -> Option<SealSettings> {
     let mut cloud = CloudSealReader::new(reader);
-    // A project of a domain is `example.com:name`.
+    // A domain-scoped project has the form `example.com:name`.
     let project = cloud.take_required_name(PROJECT, "-.:");
     let [region, ring, key] =
         [REGION, KEY_RING, CRYPTO_KEY].map(|setting| cloud.take_required_name(setting, "-_"));

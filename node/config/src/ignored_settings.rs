@@ -1,6 +1,6 @@
-//! Settings of Vault and OpenBao that are understood and not needed: people bring their files along.
+//! Vault and OpenBao settings that are accepted but have no effect, so that existing configuration files still load.
 //!
-//! Each comes with the reason it has no effect, for the warning.
+//! Each entry is a key and the reason that its warning gives.
 //!
 //! Source: the configuration pages and structures of Vault 1.21/2.0 and OpenBao 2.7.
 
@@ -56,7 +56,8 @@ pub(super) const TOP_LEVEL: &[(&str, &str)] = &[
     ("enable_ui", "set ui"),
     (
         "enable_unauthenticated_access",
-        "set disable_unauthed_generate_root_endpoints and disable_unauthed_rekey_endpoints in a listener",
+        "set disable_unauthed_generate_root_endpoints and disable_unauthed_rekey_endpoints in a \
+         listener",
     ),
     ("experiments", NO_SUCH_FEATURE),
     ("feature_flags", NO_SUCH_FEATURE),
@@ -227,7 +228,7 @@ pub(super) const TELEMETRY: &[(&str, &str)] = &[
     ("statsite_address", PULL_ONLY),
 ];
 
-/// Storage backends of Vault and OpenBao that are not offered.
+/// Storage backends of Vault and OpenBao that are not supported.
 pub(super) const UNSUPPORTED_STORAGE_BACKENDS: &[&str] = &[
     "aerospike",
     "alicloudoss",

@@ -1,4 +1,4 @@
-//! The settings of a listener that limit what a request body may hold.
+//! The listener settings that limit the structure of a JSON request body.
 
 use strongroom_core::JsonLimits;
 
@@ -68,7 +68,7 @@ pub(super) fn take_json_limits(
     }
 }
 
-/// Zero is the default, and a negative number is no limit.
+/// Zero selects the default, and a negative number removes the limit.
 fn take_limit(
     section: &mut ConfigSection,
     setting: Setting<impl Copy>,

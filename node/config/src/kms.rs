@@ -1,6 +1,6 @@
 //! `kms_library "pkcs11"`: the modules that managed keys may use.
 //!
-//! Invariant: only the configuration says what is loaded; the API knows a library by its name.
+//! Invariant: only the configuration determines which modules are loaded. The API refers to a library only by name.
 
 use std::path::Path;
 
@@ -24,10 +24,10 @@ settings! {
     MAX_PARALLEL: usize = Setting::new("max_parallel", 4);
 }
 
-/// In the data directory. If it changes, refused PINs are forgotten.
+/// Subdirectory of the data directory. Changing this name would lose the record of rejected PINs.
 const PIN_GUARD_DIR: &str = "kms-pin-guards";
 
-/// All libraries. `data_dir`: `None` if there is none that lasts.
+/// Parses all `kms_library` stanzas. `data_dir` is `None` without persistent storage.
 pub(super) fn parse_stanzas(
     top: &mut ConfigSection,
     data_dir: Option<&Path>,
@@ -72,12 +72,14 @@ fn parse_library(
         .filter(|path| path.value.contains('/'));
     let module_parameters = section.take_string(MODULE_PARAMETERS, report);
     let max_parallel = section.take_number(MAX_PARALLEL, 1..=64, report);
+
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     let name = name
         .filter(|name| name.chars().all(is_allowed))
         .ok_or("kms_library needs a name of letters, digits, '-' and '_'")?;
     let path = path.ok_or("kms_library needs library, the absolute path of a PKCS#11 module")?;
     let data_dir = data_dir.ok_or("kms_library needs storage \"raft\", to record rejected PINs")?;
+
     Ok(Library {
         guards: data_dir.join(PIN_GUARD_DIR).join(&name),
         data_dir: data_dir.to_owned(),

@@ -1,12 +1,10 @@
-//! Internal: the node's configuration. Files and environment in, one checked structure out.
+//! Internal: loads and validates the node's configuration from files and environment variables.
 //!
-//! Names and defaults are Vault's, so that its files work here. Every mistake is reported at once, each with file, line
-//! and column and in the operator's own key names; what Vault knows and this server does not need is a warning; what
-//! neither knows is a mistake.
+//! Names and defaults are Vault's, so that its configuration files work unchanged. All errors are reported together, each with its file, line and column and the key name that the operator wrote. A Vault setting that this server does not need is a warning, and an unknown setting is an error.
 //!
 //! Invariants
-//! - Nothing is written and nothing is connected to; only files that are named are read.
-//! - No input panics. The PIN is wiped on drop and is in no message.
+//! - Loading writes nothing and opens no connection. It reads only the files that are specified.
+//! - No input causes a panic. The PIN is zeroized on drop, and no message contains it.
 //!
 //! Source: the configuration pages of Vault 1.21 and OpenBao 2.7.
 #![allow(missing_docs, reason = "an internal crate")]

@@ -1,4 +1,4 @@
-//! `listener "tcp"`, and what `listener "unix"` has in common with it.
+//! Parses `listener "tcp"`, and the settings that `listener "unix"` shares with it.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -87,10 +87,10 @@ settings! {
     PROXY_PROTOCOL_AUTHORIZED_ADDRS = Setting::described("proxy_protocol_authorized_addrs", "none");
 }
 
-/// Load balancers in a row; more is a mistake.
+/// Maximum number of chained load balancers.
 const MAX_HOP_SKIPS: u64 = 100;
 
-/// Every listener; none at all, or one address twice, is a mistake.
+/// Parses all listeners. It is an error to configure none, or to use an address twice.
 pub(super) fn parse_stanzas(
     top: &mut ConfigSection,
     report: &mut ConfigReport,
@@ -102,6 +102,7 @@ pub(super) fn parse_stanzas(
             "no listener \"tcp\" is configured",
         );
     }
+
     let mut listeners: Vec<ListenerConfig> = Vec::new();
     let mut unix_listeners: Vec<UnixListenerConfig> = Vec::new();
     for block in blocks {
@@ -121,6 +122,7 @@ pub(super) fn parse_stanzas(
             unix_listeners.push(unix);
             continue;
         }
+
         let Some(listener) = parse_tcp_listener(top, block, report) else {
             continue;
         };
@@ -134,6 +136,7 @@ pub(super) fn parse_stanzas(
         }
         listeners.push(listener);
     }
+
     for listener in &listeners {
         if listeners
             .iter()
@@ -168,6 +171,7 @@ fn parse_unix_listener(
         let message = "has no TLS, so it cannot require client certificates";
         report.add_error(&section.origin, format!("{} {message}", section.title));
     }
+
     for key in [
         CLUSTER_ADDRESS.key,
         TLS_CERT_FILE.key,
@@ -182,8 +186,9 @@ fn parse_unix_listener(
             report.add_warning(&entry.origin, format!("{}: {key} {message}", section.title));
         }
     }
+
     let address = SocketAddr::new(UnixListenerConfig::CLIENT_IP, 0);
-    let http = parse_http_settings(section, address, true, report);
+    let http = parse_http_settings(section, address, Reachability::LocalOnly, report);
     UnixListenerConfig { socket, http }
 }
 
@@ -202,18 +207,19 @@ fn parse_tcp_listener(
         );
         return None;
     }
+
     let mut section = top.subsection("listener \"tcp\"", block.origin, block.entries);
     let address = take_api_address(&mut section, report);
     let configured_cluster_address = take_bind_address(&mut section, CLUSTER_ADDRESS, report);
     let tls = take_tls(&mut section, report);
     let origin = section.origin.clone();
     let listen_address = address.unwrap_or(ADDRESS.default);
-    let listener = parse_http_settings(
-        section,
-        listen_address,
-        listen_address.ip().is_loopback(),
-        report,
-    );
+    let reachability = if listen_address.ip().is_loopback() {
+        Reachability::LocalOnly
+    } else {
+        Reachability::Network
+    };
+    let listener = parse_http_settings(section, listen_address, reachability, report);
 
     let address = address?;
     let cluster_address = match configured_cluster_address {
@@ -228,11 +234,19 @@ fn parse_tcp_listener(
     })
 }
 
-/// Takes the rest of `section`: a listener at `address` without TLS. `is_local`: only this machine can connect to it.
+/// From where clients can connect to a listener.
+#[derive(Clone, Copy, PartialEq)]
+enum Reachability {
+    /// A Unix socket or a loopback address.
+    LocalOnly,
+    Network,
+}
+
+/// Parses the remaining settings of `section` into a listener at `address` without TLS.
 fn parse_http_settings(
     mut section: ConfigSection,
     address: SocketAddr,
-    is_local: bool,
+    reachability: Reachability,
     report: &mut ConfigReport,
 ) -> ListenerConfig {
     let max_request_size = take_max_request_size(&mut section, report);
@@ -247,9 +261,10 @@ fn parse_http_settings(
         read: take_timeout(&mut section, HTTP_READ_TIMEOUT, report),
         write: take_timeout(&mut section, HTTP_WRITE_TIMEOUT, report),
     };
+
     let forwarded_for = take_forwarded_for(&mut section, report);
     let proxy_protocol = take_proxy_protocol(&mut section, report);
-    let metrics = super::telemetry::take_metrics_access(&mut section, report);
+    let metrics_access = super::telemetry::take_metrics_access(&mut section, report);
     let requires_token = [
         DISABLE_UNAUTHED_GENERATE_ROOT_ENDPOINTS,
         DISABLE_UNAUTHED_REKEY_ENDPOINTS,
@@ -258,14 +273,15 @@ fn parse_http_settings(
     let hides_replication_status = section.take_bool(DISABLE_REPLICATION_STATUS_ENDPOINTS, report);
     section.finish(ignored_settings::LISTENER, report);
 
-    // Without a setting: only for clients on this machine, so not behind a load balancer. Unauthenticated clients could disturb the
-    // owners of the shares.
+    // By default, shares are accepted without a token only if all clients are on this host, which rules out a load balancer. Unauthenticated clients could otherwise disrupt the share holders.
     let is_behind_load_balancer =
         proxy_protocol.is_some() || !forwarded_for.authorized_addrs.is_empty();
-    let has_only_local_clients = is_local && !is_behind_load_balancer;
+    let has_only_local_clients =
+        reachability == Reachability::LocalOnly && !is_behind_load_balancer;
     let [for_root_token, for_rekey] = requires_token.map(|requires_token| {
         requires_token.map_or(has_only_local_clients, |requires_token| !requires_token)
     });
+
     ListenerConfig {
         address,
         cluster_address: address,
@@ -274,7 +290,7 @@ fn parse_http_settings(
         json_limits,
         max_request_duration,
         timeouts,
-        metrics_access: metrics,
+        metrics_access,
         hides_replication_status: hides_replication_status.unwrap_or_default(),
         unauthenticated_recovery: UnauthenticatedShareAccess {
             for_root_token,
@@ -285,7 +301,7 @@ fn parse_http_settings(
     }
 }
 
-/// As in Vault, zero is the same as no value.
+/// As in Vault, zero counts as unset.
 fn take_timeout(
     section: &mut ConfigSection,
     setting: Setting<impl Copy>,
@@ -295,7 +311,7 @@ fn take_timeout(
     (!configured.value.is_zero()).then_some(configured.value)
 }
 
-/// A setting that may be absent, or there and wrong (and reported).
+/// The result of parsing an optional setting. `Invalid` means that an error was reported.
 enum SettingState<T> {
     Absent,
     Invalid,
@@ -337,13 +353,14 @@ fn default_cluster_address(
     if port.is_none() {
         report.add_error(
             origin,
-            "listener \"tcp\": cluster_address must be set: address uses the highest port, so no default can be derived",
+            "listener \"tcp\": cluster_address must be set: address uses the highest port, so no \
+             default can be derived",
         );
     }
     Some(SocketAddr::new(address.ip(), port?))
 }
 
-/// Zero is the default, a negative number is no limit: as in Vault.
+/// As in Vault, zero selects the default and a negative number removes the limit (`None`).
 fn take_max_request_size(section: &mut ConfigSection, report: &mut ConfigReport) -> Option<usize> {
     let Some(text) = section.take_string(MAX_REQUEST_SIZE, report) else {
         return Some(MAX_REQUEST_SIZE.default);
@@ -365,7 +382,7 @@ fn take_max_request_size(section: &mut ConfigSection, report: &mut ConfigReport)
     }
 }
 
-/// Addresses and networks, as `10.0.0.1` or `10.0.0.0/8`.
+/// Takes a list of addresses and CIDR blocks, such as `10.0.0.1` or `10.0.0.0/8`.
 fn take_networks(
     section: &mut ConfigSection,
     setting: Setting,
@@ -387,7 +404,7 @@ fn take_networks(
     networks
 }
 
-/// As in Vault, a port is taken and ignored. `@` is whoever connects to a Unix socket.
+/// As in Vault, a port is accepted and ignored. `@` matches the clients of a Unix socket.
 fn parse_network(text: &str) -> Option<IpNet> {
     if text == "@" {
         return Some(UnixListenerConfig::CLIENT_IP.into());
@@ -399,7 +416,7 @@ fn parse_network(text: &str) -> Option<IpNet> {
         .or_else(|| Some(text.parse::<SocketAddr>().ok()?.ip().into()))
 }
 
-/// The header in which load balancers hand certificates on. How they write them shows, so that decoders need not be named.
+/// The header in which load balancers forward client certificates. The encoding is detected automatically, so the decoders are only validated.
 fn take_client_cert_header(
     section: &mut ConfigSection,
     report: &mut ConfigReport,
@@ -415,6 +432,7 @@ fn take_client_cert_header(
             report.add_error(&decoders.origin, message);
         }
     }
+
     let name = section.take_string(X_FORWARDED_FOR_CLIENT_CERT_HEADER, report)?;
     let header = HeaderName::from_bytes(name.value.as_bytes());
     if header.is_err() {
@@ -427,8 +445,7 @@ fn take_client_cert_header(
     header.ok()
 }
 
-/// Whose `X-Forwarded-For` is believed. As in Vault's code, nothing is refused unless that is asked for (its documentation says
-/// otherwise).
+/// Takes the `x_forwarded_for_*` settings. As in Vault's code, but contrary to its documentation, no request is rejected unless that is configured.
 fn take_forwarded_for(section: &mut ConfigSection, report: &mut ConfigReport) -> ForwardedFor {
     let settings = ForwardedFor {
         authorized_addrs: take_networks(section, X_FORWARDED_FOR_AUTHORIZED_ADDRS, report),
@@ -452,7 +469,7 @@ fn take_forwarded_for(section: &mut ConfigSection, report: &mut ConfigReport) ->
     settings
 }
 
-/// Who may speak the PROXY protocol.
+/// Takes the `proxy_protocol_*` settings. Returns `None` if the PROXY protocol is disabled.
 fn take_proxy_protocol(
     section: &mut ConfigSection,
     report: &mut ConfigReport,
@@ -463,13 +480,15 @@ fn take_proxy_protocol(
             report.add_warning(
                 &section.origin,
                 format!(
-                    "{}: proxy_protocol_authorized_addrs has no effect without proxy_protocol_behavior",
+                    "{}: proxy_protocol_authorized_addrs has no effect without \
+                     proxy_protocol_behavior",
                     section.title
                 ),
             );
         }
         return None;
     };
+
     let deny_unauthorized = match behavior.value.as_str() {
         "use_always" => return Some(ProxyProtocolPolicy::UseAlways),
         "allow_authorized" => false,
@@ -478,13 +497,15 @@ fn take_proxy_protocol(
             report.add_error(
                 &behavior.origin,
                 format!(
-                    "{}: proxy_protocol_behavior must be use_always, allow_authorized or deny_unauthorized",
+                    "{}: proxy_protocol_behavior must be use_always, allow_authorized or \
+                     deny_unauthorized",
                     section.title
                 ),
             );
             return None;
         }
     };
+
     if addresses.is_empty() {
         report.add_error(
             &behavior.origin,
@@ -500,8 +521,11 @@ fn take_proxy_protocol(
     })
 }
 
-/// `Some(None)`: plain HTTP, on purpose. `None`: wrong, and reported.
-#[expect(clippy::option_option, reason = "wrong, off and on are three things")]
+/// Returns `Some(None)` for plain HTTP with `tls_disable`, and `None` after reporting an error.
+#[expect(
+    clippy::option_option,
+    reason = "distinguishes invalid, disabled and enabled"
+)]
 fn take_tls(section: &mut ConfigSection, report: &mut ConfigReport) -> Option<Option<ListenerTls>> {
     let initial_error_count = report.errors.len();
     let disabled = section.take_flag(TLS_DISABLE, report);
@@ -514,6 +538,7 @@ fn take_tls(section: &mut ConfigSection, report: &mut ConfigReport) -> Option<Op
     if disabled {
         return (report.errors.len() == initial_error_count).then_some(None);
     }
+
     let max_version = max
         .as_ref()
         .map_or(TLS_MAX_VERSION.default, |max| max.value);
@@ -529,6 +554,7 @@ fn take_tls(section: &mut ConfigSection, report: &mut ConfigReport) -> Option<Op
             ),
         );
     }
+
     for (name, path) in [
         (TLS_CERT_FILE.key, &cert_file),
         (TLS_KEY_FILE.key, &key_file),
@@ -543,7 +569,9 @@ fn take_tls(section: &mut ConfigSection, report: &mut ConfigReport) -> Option<Op
             );
         }
     }
-    let (cert_file, key_file) = (cert_file?, key_file?);
+
+    let cert_file = cert_file?;
+    let key_file = key_file?;
     if let Err(errors) = pem::load_key_pair(&cert_file.value, &key_file.value) {
         for (error, origin) in [
             (errors.cert, &cert_file.origin),
@@ -554,6 +582,7 @@ fn take_tls(section: &mut ConfigSection, report: &mut ConfigReport) -> Option<Op
             }
         }
     }
+
     let tls = ListenerTls {
         cert_file: cert_file.value,
         key_file: key_file.value,
@@ -617,10 +646,13 @@ fn take_client_auth(
     if tls_disabled {
         return TlsClientAuth::Off;
     }
+
     let verifying_setting = if required {
         Some(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT.key)
+    } else if verify_if_given == Some(true) {
+        Some(TLS_VERIFY_CLIENT_CERT_IF_GIVEN.key)
     } else {
-        (verify_if_given == Some(true)).then_some(TLS_VERIFY_CLIENT_CERT_IF_GIVEN.key)
+        None
     };
     if client_certs_disabled && let Some(key) = verifying_setting {
         report.add_error(
@@ -632,11 +664,13 @@ fn take_client_auth(
         );
         return TlsClientAuth::Off;
     }
+
     if let Some(ca) = &ca
         && let Err(error) = pem::load_client_verifier(&ca.value)
     {
         report.add_error(&ca.origin, format!("{}: {error}", section.title));
     }
+
     match (ca, verifying_setting) {
         (Some(ca), Some(_)) if required => TlsClientAuth::Required { ca_file: ca.value },
         (Some(ca), Some(_)) => TlsClientAuth::VerifiedIfGiven { ca_file: ca.value },
@@ -647,9 +681,10 @@ fn take_client_auth(
         }
         (_, None) if client_certs_disabled => TlsClientAuth::Off,
         (Some(ca), None) if verify_if_given.is_none() => {
-            // Version 0.2.0 verified certificates here, which may have kept some roles of the cert auth method off this listener.
-            let message = "tls_client_ca_file alone has no effect; to reject certificates of other CAs, set \
-                        tls_verify_client_cert_if_given or tls_require_and_verify_client_cert";
+            // Version 0.2.0 verified client certificates in this case, which may have blocked some roles of the cert auth method on this listener.
+            let message = "tls_client_ca_file alone has no effect; to reject certificates of \
+                other CAs, set tls_verify_client_cert_if_given or \
+                tls_require_and_verify_client_cert";
             report.add_warning(&ca.origin, format!("{}: {message}", section.title));
             TlsClientAuth::Requested
         }

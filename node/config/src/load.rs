@@ -1,4 +1,4 @@
-//! Reads the files that were named, merges them and has them checked.
+//! Reads, merges and validates configuration files.
 
 use std::{
     io::Read as _,
@@ -16,27 +16,25 @@ use super::{
     syntax::{self, ConfigEntry, ConfigSource},
 };
 
-/// What messages call the settings of a development server.
+/// The file name that messages show for the built-in settings of a development server.
 const DEV_SOURCE_NAME: &str = "-dev";
-/// Files larger than this are no configuration.
+/// Maximum size of a configuration file.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// Settings of which every file adds its own; of all others the last file's counts.
+/// Stanzas that accumulate across files. For all other keys, the last file wins.
 const REPEATABLE_STANZAS: &[&str] = &["listener", "seal"];
 
 /// A configuration that a node can start with.
 #[derive(Debug)]
 pub struct LoadedConfig {
-    /// The configuration.
     pub config: ServerConfig,
-    /// What was odd.
     pub warnings: Vec<ConfigWarning>,
 }
 
-/// Reads and checks `paths`: files, or directories of which all `*.hcl` and `*.json` are taken in order of name.
+/// Loads the configuration from `paths`. A directory contributes its `*.hcl` and `*.json` files, sorted by name.
 ///
 /// # Errors
-/// Every mistake at once.
+/// All errors in the configuration.
 pub fn load(
     paths: &[PathBuf],
     environment: &Environment,
@@ -53,10 +51,10 @@ pub fn load(
     Ok(loaded)
 }
 
-/// As [`load`], for a development server: `settings`, which are JSON, come first, and files may add to them.
+/// Like [`load`], for a development server. The JSON in `settings` is read first, and the files are merged over it.
 ///
 /// # Errors
-/// Every mistake at once.
+/// All errors in the configuration.
 pub fn load_development(
     settings: &str,
     paths: &[PathBuf],
@@ -70,6 +68,7 @@ pub fn load_development(
     let mut report = ConfigReport::default();
     let entries = syntax::parse(&source, &mut report);
     let mut loaded = merge_and_validate(entries, paths, environment, report)?;
+
     if !loaded.config.storage.is_temporary {
         let message = "dev mode does not persist data: remove the storage stanza, or omit -dev";
         return Err(ServerConfigError {
@@ -80,10 +79,12 @@ pub fn load_development(
             warnings: loaded.warnings,
         });
     }
-    // What it warns of is what was asked for, and the server's output says it.
-    loaded.warnings.retain(
-        |warning| !matches!(&warning.origin, SettingOrigin::File { file, .. } if **file == *DEV_SOURCE_NAME),
-    );
+
+    // Drop warnings about the built-in settings: `-dev` requested them, and the server's output already describes them.
+    loaded.warnings.retain(|warning| match &warning.origin {
+        SettingOrigin::File { file, .. } => **file != *DEV_SOURCE_NAME,
+        SettingOrigin::Env(_) | SettingOrigin::Unlocated => true,
+    });
     Ok(loaded)
 }
 
@@ -98,7 +99,7 @@ fn merge_and_validate(
             merge(&mut merged, entries);
         }
     }
-    // A file that could not be read would make everything in it look missing.
+    // If no file could be read, validation would only report every required setting as missing.
     if !report.errors.is_empty() && merged.is_empty() {
         return Err(into_error(report));
     }
@@ -115,7 +116,7 @@ fn merge_and_validate(
     }
 }
 
-/// The entries of a file or directory, unchecked.
+/// Returns the merged entries of a file or directory, without validating them.
 pub(super) fn read_entries(path: &Path, report: &mut ConfigReport) -> Vec<ConfigEntry> {
     let mut merged = Vec::new();
     for (file_index, path) in list_config_files(&[path.to_owned()], report)
@@ -138,7 +139,7 @@ pub(super) fn into_error(mut report: ConfigReport) -> ServerConfigError {
     }
 }
 
-/// The files behind `paths`.
+/// Expands the directories in `paths` into their configuration files.
 fn list_config_files(paths: &[PathBuf], report: &mut ConfigReport) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for path in paths {
@@ -167,7 +168,7 @@ fn list_directory(path: &Path) -> std::io::Result<Vec<PathBuf>> {
         let has_config_extension = file
             .extension()
             .is_some_and(|extension| extension == "hcl" || extension == "json");
-        // Editors leave such files beside the real ones.
+        // Editors leave hidden temporary files next to the real ones.
         let is_hidden = file
             .file_name()
             .is_some_and(|name| name.to_string_lossy().starts_with('.'));
@@ -232,8 +233,7 @@ fn read_text(path: &Path) -> Result<Zeroizing<String>, String> {
     }
 }
 
-/// Adds a file's entries: what it sets replaces what earlier files set, except where every file adds its own.
-/// `backend` is Vault's old name of `storage`.
+/// Merges a file's entries, which replace earlier entries of the same name except for [`REPEATABLE_STANZAS`]. `backend` is Vault's old name for `storage`.
 fn merge(merged: &mut Vec<ConfigEntry>, mut entries: Vec<ConfigEntry>) {
     for entry in &mut entries {
         if entry.name == "backend" {

@@ -1,4 +1,4 @@
-//! Reads the PEM files of a listener: when the configuration is checked, at the start, and on SIGHUP.
+//! Reads the PEM files of a listener: during validation, at startup, and on SIGHUP.
 
 use std::{io::Read as _, path::Path};
 
@@ -13,14 +13,14 @@ use zeroize::Zeroizing;
 /// Far more than a bundle of all public CAs.
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
-/// What is wrong with a certificate and key, each to be shown where its file is named.
+/// Errors in a certificate and its key, separated so that each is reported at the setting that specifies its file.
 #[derive(Default)]
 pub struct KeyPairErrors {
     pub cert: Option<String>,
     pub key: Option<String>,
 }
 
-/// A certificate chain and its key.
+/// Loads a certificate chain and its private key, and checks that they match.
 pub fn load_key_pair(cert_file: &Path, key_file: &Path) -> Result<CertifiedKey, KeyPairErrors> {
     let (chain, key) = match (read_certificates(cert_file), read_private_key(key_file)) {
         (Ok(chain), Ok(key)) => (chain, key),
@@ -31,7 +31,9 @@ pub fn load_key_pair(cert_file: &Path, key_file: &Path) -> Result<CertifiedKey, 
             });
         }
     };
-    let (cert_file, key_file) = (cert_file.display(), key_file.display());
+
+    let cert_file = cert_file.display();
+    let key_file = key_file.display();
     tls::identity(chain, key).map_err(|error| {
         let mut errors = KeyPairErrors::default();
         if error == TlsSetupError::KeyMismatch {
@@ -46,7 +48,7 @@ pub fn load_key_pair(cert_file: &Path, key_file: &Path) -> Result<CertifiedKey, 
     })
 }
 
-/// Requires client certificates that a CA in `ca_file` has issued.
+/// Builds a verifier that requires client certificates issued by a CA in `ca_file`.
 pub fn load_client_verifier(ca_file: &Path) -> Result<ClientVerifier, String> {
     ClientVerifier::issued_by(read_certificates(ca_file)?)
         .map_err(|error| format!("{}: {error}", ca_file.display()))
@@ -71,11 +73,11 @@ fn describe_pem_error(path: &Path, error: PemError) -> String {
     }
 }
 
-/// What stands between the blocks, such as bag attributes, may be in any encoding.
+/// Decodes lossily, because text between PEM blocks, such as bag attributes, may be in any encoding.
 fn read_pem_file(path: &Path) -> Result<Zeroizing<String>, String> {
     let read_error = |error| format!("{} cannot be read: {error}", path.display());
     let file = std::fs::File::open(path).map_err(read_error)?;
-    // Room for any key: a buffer that grows leaves copies behind.
+    // Large enough for any key: growing the buffer would leave copies that are not zeroized.
     let mut bytes = Zeroizing::new(Vec::with_capacity(64 << 10));
     let mut file = file.take(MAX_FILE_BYTES + 1);
     file.read_to_end(&mut bytes).map_err(read_error)?;

@@ -1,7 +1,9 @@
-//! `seal "pkcs11"`, with its references and its environment.
+//! Parses `seal "pkcs11"`, including its environment variables and its `file://` and `env://` references.
 //!
-//! Invariants: the environment goes before the file; the PIN is in no message, and an empty one is refused here,
-//! before it could be tried.
+//! Invariants
+//! - The environment takes precedence over the file.
+//! - No message contains the PIN.
+//! - An empty PIN is rejected here, before it can cost a login attempt.
 
 use std::{
     path::{Path, PathBuf},
@@ -29,6 +31,7 @@ pub(super) fn parse_stanza(
     pkcs11_uri::expand_into_settings(&mut reader);
     let lib = take_module_path(&mut reader);
     let module_parameters = reader.take_string(MODULE_PARAMETERS);
+
     let slot_text = reader.take_string(SLOT);
     let slot = slot_text
         .as_ref()
@@ -45,12 +48,14 @@ pub(super) fn parse_stanza(
         }
         Some(_) | None => {}
     }
+
     let pin = take_pin(&mut reader);
     let key_label = reader.take_required(KEY_LABEL);
     let expected_hex = "hexadecimal, such as 0x0a1b";
     let key_id = reader.take_parsed(KEY_ID, expected_hex, parse_hex);
     let hmac_key_label = reader.take_string(HMAC_KEY_LABEL);
     let hmac_key_id = reader.take_parsed(HMAC_KEY_ID, expected_hex, parse_hex);
+
     let mechanism = take_mechanism(&mut reader);
     validate_hmac_mechanism(&mut reader);
     if mechanism == Some(ConfiguredMechanism::AesCbcPadHmac) && hmac_key_label.is_none() {
@@ -62,6 +67,7 @@ pub(super) fn parse_stanza(
     }
     let rsa_oaep_hash = take_oaep_hash(&mut reader);
     let rsa_encrypt_local = take_rsa_encrypt_local(&mut reader);
+
     let generate_key = reader.take_flag(GENERATE_KEY);
     let force_rw_session = reader.take_flag(FORCE_RW_SESSION);
     let ignore_pin_flags = reader.take_flag(IGNORE_PIN_FLAGS);
@@ -77,6 +83,7 @@ pub(super) fn parse_stanza(
             parse_duration(text).filter(|deadline| range.contains(deadline))
         })
         .unwrap_or(CALL_DEADLINE.default);
+
     let pin_guard_file = reader.section.with_seal_name(PIN_GUARD_FILE);
     reader
         .section
@@ -114,7 +121,7 @@ fn take_token_filter(reader: &mut SealStanzaReader<'_>) -> TokenFilter {
     }
 }
 
-/// By Vault's name, or by OpenBao's for the opposite.
+/// Takes Vault's `rsa_encrypt_local`, or OpenBao's inverse `disable_software_encryption`.
 fn take_rsa_encrypt_local(reader: &mut SealStanzaReader<'_>) -> Option<bool> {
     let mut flag = |setting: Setting| reader.take_parsed(setting, "true or false", parse_bool);
     let local = flag(RSA_ENCRYPT_LOCAL);
@@ -126,11 +133,10 @@ fn take_rsa_encrypt_local(reader: &mut SealStanzaReader<'_>) -> Option<bool> {
             "rsa_encrypt_local and disable_software_encryption contradict each other",
         );
     }
-    local.or(software_encryption_disabled
-        .map(|software_encryption_disabled| !software_encryption_disabled))
+    local.or(software_encryption_disabled.map(|disabled| !disabled))
 }
 
-/// `None`: the module is loaded by the node itself.
+/// Returns the helper process's memory limit in bytes, or `None` if the node loads the module itself.
 fn take_helper_memory_limit(reader: &mut SealStanzaReader<'_>) -> Option<u64> {
     let isolation = reader.take_parsed(ISOLATION, "none or process", |text| {
         ["none", "process"].into_iter().find(|kind| *kind == text)
@@ -138,11 +144,13 @@ fn take_helper_memory_limit(reader: &mut SealStanzaReader<'_>) -> Option<u64> {
     let mib = reader.take_parsed(HELPER_MAX_MEMORY_MB, "a number from 128 to 65536", |text| {
         parse_number(text).filter(|mib| (128..=65_536).contains(mib))
     });
-    let is_isolated = isolation.unwrap_or(ISOLATION.default) == "process";
-    is_isolated.then(|| mib.unwrap_or(HELPER_MAX_MEMORY_MB.default) << 20)
+    if isolation.unwrap_or(ISOLATION.default) != "process" {
+        return None;
+    }
+    Some(mib.unwrap_or(HELPER_MAX_MEMORY_MB.default) << 20)
 }
 
-/// A bare file name would be looked for along the loader's search path, where others may have put something.
+/// Rejects a bare file name: the dynamic loader would look for it in its search path, where someone else may have placed a library.
 fn take_module_path(reader: &mut SealStanzaReader<'_>) -> Option<PathBuf> {
     let configured = reader.take_required(LIB)?;
     if !configured.value.contains('/') {
@@ -152,6 +160,7 @@ fn take_module_path(reader: &mut SealStanzaReader<'_>) -> Option<PathBuf> {
         );
         return None;
     }
+
     let path = PathBuf::from(configured.value);
     match std::fs::metadata(&path) {
         Ok(metadata) if metadata.is_file() => {}
@@ -170,7 +179,7 @@ fn take_module_path(reader: &mut SealStanzaReader<'_>) -> Option<PathBuf> {
     Some(path)
 }
 
-/// The PIN itself, or what `env://`, `file://` or `string://` refer to.
+/// Takes the PIN, given inline or as `env://NAME`, `file://PATH` or `string://PIN`.
 fn take_pin(reader: &mut SealStanzaReader<'_>) -> Option<Zeroizing<String>> {
     let Some(configured) = reader.take_secret(PIN) else {
         let origin = reader.section.origin.clone();
@@ -180,6 +189,7 @@ fn take_pin(reader: &mut SealStanzaReader<'_>) -> Option<Zeroizing<String>> {
         );
         return None;
     };
+
     let resolved = if let Some(name) = configured.value.strip_prefix("env://") {
         reader
             .section
@@ -194,6 +204,7 @@ fn take_pin(reader: &mut SealStanzaReader<'_>) -> Option<Zeroizing<String>> {
     } else {
         Ok(configured.value.clone())
     };
+
     let resolved =
         resolved.map(|pin| Zeroizing::new(pin.trim_start_matches('\u{feff}').to_owned()));
     match resolved {
@@ -215,7 +226,7 @@ fn take_pin(reader: &mut SealStanzaReader<'_>) -> Option<Zeroizing<String>> {
     }
 }
 
-/// What is more likely left by an editor or a script than part of a PIN. A token may have been initialized with it all the same.
+/// Detects characters that an editor or script probably added by accident. This is only a warning, because the token may have been initialized with them.
 fn pin_format_warning(pin: &str) -> Option<&'static str> {
     let is_quoted_by =
         |quote: char| pin.len() > 1 && pin.starts_with(quote) && pin.ends_with(quote);
@@ -230,7 +241,7 @@ fn pin_format_warning(pin: &str) -> Option<&'static str> {
     }
 }
 
-/// A line break at the end is what an editor leaves, never part of a PIN; trying it would cost an attempt.
+/// Strips trailing line breaks, which editors add and which are never part of a PIN. Sending them would cost a login attempt.
 fn read_pin_file(path: &Path) -> Result<Zeroizing<String>, String> {
     let bytes = read_secret_file(PIN.key, path)?;
     let text = std::str::from_utf8(&bytes)
@@ -239,11 +250,12 @@ fn read_pin_file(path: &Path) -> Result<Zeroizing<String>, String> {
     Ok(Zeroizing::new(trimmed.to_owned()))
 }
 
-/// By Vault's number or PKCS#11's name.
+/// Accepts the mechanism's number, as Vault does, or its PKCS#11 name.
 fn take_mechanism(reader: &mut SealStanzaReader<'_>) -> Option<ConfiguredMechanism> {
     let configured = reader.take_string(MECHANISM)?;
     let name = configured.value.trim().to_ascii_uppercase();
     let name = name.strip_prefix("CKM_").unwrap_or(&name);
+
     let mechanism = match (name, parse_number(&configured.value)) {
         (_, Some(0)) => return None,
         ("AES_CBC_PAD", _) | (_, Some(0x1085)) => ConfiguredMechanism::AesCbcPadHmac,
@@ -252,15 +264,16 @@ fn take_mechanism(reader: &mut SealStanzaReader<'_>) -> Option<ConfiguredMechani
         ("AES_CBC", _) | (_, Some(0x1082)) | ("RSA_PKCS", _) | (_, Some(0x1)) => {
             reader.add_error(
                 &configured.origin,
-                "mechanism: CKM_AES_CBC (0x1082) and CKM_RSA_PKCS (0x0001) are vulnerable to padding attacks and not supported; use \
-                 0x1087, 0x1085 or 0x0009",
+                "mechanism: CKM_AES_CBC (0x1082) and CKM_RSA_PKCS (0x0001) are vulnerable to \
+                 padding attacks and not supported; use 0x1087, 0x1085 or 0x0009",
             );
             return None;
         }
         _ => {
             reader.add_error(
                 &configured.origin,
-                "mechanism must be 0x1087 (CKM_AES_GCM), 0x1085 (CKM_AES_CBC_PAD) or 0x0009 (CKM_RSA_PKCS_OAEP)",
+                "mechanism must be 0x1087 (CKM_AES_GCM), 0x1085 (CKM_AES_CBC_PAD) or 0x0009 \
+                 (CKM_RSA_PKCS_OAEP)",
             );
             return None;
         }

@@ -1,8 +1,8 @@
-//! `uri` of `seal "pkcs11"`: another way to write some of its settings.
+//! Expands the `uri` of `seal "pkcs11"` into the equivalent settings.
 //!
 //! Invariants
-//! - No attribute is passed over: it could be the one that tells two tokens apart.
-//! - No part of the URI is in a message: it may hold the PIN.
+//! - An unknown attribute is an error, because it could be the one that distinguishes two tokens.
+//! - No message contains any part of the URI, which may include the PIN.
 //!
 //! Source: RFC 7512.
 
@@ -13,7 +13,7 @@ use super::{pkcs11_settings as settings, seal_reader::SealStanzaReader, setting:
 
 type UriSetting = (Setting, Zeroizing<String>);
 
-/// Puts the settings that `uri` stands for into the stanza; one that is there already is then set twice.
+/// Adds the settings in `uri` to the stanza. A setting that is already present is later reported as set twice.
 pub(super) fn expand_into_settings(reader: &mut SealStanzaReader<'_>) {
     let Some(uri) = reader.take_secret(settings::URI) else {
         return;
@@ -34,13 +34,13 @@ fn parse(uri: &str) -> Result<Vec<UriSetting>, &'static str> {
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("pkcs11"));
     let (_, rest) = parts.ok_or("must begin with pkcs11:")?;
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
-    // What follows would become part of the PIN, and cost a try.
+    // The text after a `;` would become part of the PIN, and cost a login attempt.
     if query.contains(';') {
         return Err("must have & between the attributes after ?");
     }
-    let attributes = path.split(';').chain(query.split('&'));
-    let attributes = attributes.filter(|attribute| !attribute.is_empty());
-    attributes
+    path.split(';')
+        .chain(query.split('&'))
+        .filter(|attribute| !attribute.is_empty())
         .filter_map(|attribute| parse_attribute(attribute).transpose())
         .collect()
 }
@@ -53,10 +53,12 @@ fn parse_attribute(attribute: &str) -> Result<Option<UriSetting>, &'static str> 
     if !value.split('%').skip(1).all(is_escape) {
         return Err("has a % without two hexadecimal digits; % itself is %25");
     }
+
     let bytes: Zeroizing<Vec<u8>> = Zeroizing::new(percent_decode_str(value).collect());
     if name == "id" {
         return Ok(Some((settings::KEY_ID, hex::encode(&*bytes).into())));
     }
+
     let text = std::str::from_utf8(&bytes).map_err(|_| "has a value that is not UTF-8")?;
     let (setting, prefix, text) = match name {
         "token" => (settings::TOKEN_LABEL, "", text),
@@ -68,12 +70,12 @@ fn parse_attribute(attribute: &str) -> Result<Option<UriSetting>, &'static str> 
         "module-path" => (settings::LIB, "", text),
         "pin-value" => (settings::PIN, "string://", text),
         "pin-source" => (settings::PIN, "file://", parse_pin_source(text)?),
-        // Keys of two kinds under one label are refused in any case.
+        // The type is not needed: keys of different types with the same label are rejected anyway.
         "type" if matches!(text, "secret-key" | "private" | "public") => return Ok(None),
         _ => {
             return Err(
-                "supports only the attributes token, serial, manufacturer, model, slot-id, object, id, type (of a key), module-path, \
-                 pin-value and pin-source",
+                "supports only the attributes token, serial, manufacturer, model, slot-id, \
+                 object, id, type (of a key), module-path, pin-value and pin-source",
             );
         }
     };
@@ -83,7 +85,10 @@ fn parse_attribute(attribute: &str) -> Result<Option<UriSetting>, &'static str> 
 fn parse_pin_source(source: &str) -> Result<&str, &'static str> {
     let path = source
         .strip_prefix("file://")
-        .or(source.strip_prefix("file:"));
-    let path = Some(path.unwrap_or(source)).filter(|path| path.starts_with('/'));
-    path.ok_or("must have the absolute path of a file as pin-source")
+        .or(source.strip_prefix("file:"))
+        .unwrap_or(source);
+    if !path.starts_with('/') {
+        return Err("must have the absolute path of a file as pin-source");
+    }
+    Ok(path)
 }

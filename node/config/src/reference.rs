@@ -1,5 +1,4 @@
-//! Tests of the declared settings: the tables of `docs/reference/configuration.md` are generated from them, and the parser
-//! reads them all.
+//! Tests that the tables of `docs/reference/configuration.md` match the declared settings, and that the parser reads every setting.
 
 use std::{any::Any, fmt::Debug, path::Path, time::Duration};
 
@@ -13,35 +12,43 @@ use super::{
     static_seal, storage, syntax, telemetry, transit_seal, unix_listener,
 };
 
-/// Set, the test writes the page instead of comparing it.
+/// If this variable is set, the test rewrites the page instead of comparing it.
 const WRITE_DOCS_VARIABLE: &str = "STRONGROOM_WRITE_DOCS";
 
-/// Each stanza's heading on the page, a file with `@` where its settings go, and those settings.
+/// A stanza's section of the reference page.
+struct StanzaDoc {
+    heading: &'static str,
+    /// A configuration file with `@` where the stanza's settings go.
+    template: &'static str,
+    rows: Vec<SettingDocRow>,
+}
+
 #[rustfmt::skip]
-fn stanzas() -> Vec<(&'static str, &'static str, Vec<SettingDocRow>)> {
+fn stanzas() -> Vec<StanzaDoc> {
+    let stanza = |heading, template, rows| StanzaDoc { heading, template, rows };
     vec![
-        ("Top level", "@", check::table()),
-        ("Log file", "@", log::table()),
-        ("`listener \"tcp\"`", "listener \"tcp\" {@}", listener::table()),
-        ("Request limits of a listener", "listener \"tcp\" {@}", super::json_limits::table()),
-        ("`telemetry` in a listener", "listener \"tcp\" {\ntelemetry {@}\n}", telemetry::listener_table()),
-        ("`listener \"unix\"`", "listener \"unix\" {@}", unix_listener::table()),
-        ("`telemetry`", "telemetry {@}", telemetry::table()),
-        ("`storage \"raft\"`", "storage \"raft\" {@}", storage::table()),
-        ("`retry_join`", "storage \"raft\" {\nretry_join {@}\n}", storage::retry_join_table()),
-        ("Common `seal` settings", "seal \"shamir\" {@}", seals::table()),
-        ("`seal \"pkcs11\"`", "seal \"pkcs11\" {@}", pkcs11_settings::table()),
-        ("`kms_library \"pkcs11\"`", "kms_library \"pkcs11\" {@}", kms::table()),
-        ("`entropy \"seal\"`", "entropy \"seal\" {@}", entropy::table()),
-        ("`seal \"static\"`", "seal \"static\" {@}", static_seal::table()),
-        ("`seal \"transit\"`", "seal \"transit\" {@}", transit_seal::table()),
-        ("`seal \"awskms\"`", "seal \"awskms\" {@}", aws_seal::table()),
-        ("`seal \"gcpckms\"`", "seal \"gcpckms\" {@}", google_seal::table()),
-        ("`seal \"azurekeyvault\"`", "seal \"azurekeyvault\" {@}", azure_seal::table()),
+        stanza("Top level", "@", check::table()),
+        stanza("Log file", "@", log::table()),
+        stanza("`listener \"tcp\"`", "listener \"tcp\" {@}", listener::table()),
+        stanza("Request limits of a listener", "listener \"tcp\" {@}", super::json_limits::table()),
+        stanza("`telemetry` in a listener", "listener \"tcp\" {\ntelemetry {@}\n}", telemetry::listener_table()),
+        stanza("`listener \"unix\"`", "listener \"unix\" {@}", unix_listener::table()),
+        stanza("`telemetry`", "telemetry {@}", telemetry::table()),
+        stanza("`storage \"raft\"`", "storage \"raft\" {@}", storage::table()),
+        stanza("`retry_join`", "storage \"raft\" {\nretry_join {@}\n}", storage::retry_join_table()),
+        stanza("Common `seal` settings", "seal \"shamir\" {@}", seals::table()),
+        stanza("`seal \"pkcs11\"`", "seal \"pkcs11\" {@}", pkcs11_settings::table()),
+        stanza("`kms_library \"pkcs11\"`", "kms_library \"pkcs11\" {@}", kms::table()),
+        stanza("`entropy \"seal\"`", "entropy \"seal\" {@}", entropy::table()),
+        stanza("`seal \"static\"`", "seal \"static\" {@}", static_seal::table()),
+        stanza("`seal \"transit\"`", "seal \"transit\" {@}", transit_seal::table()),
+        stanza("`seal \"awskms\"`", "seal \"awskms\" {@}", aws_seal::table()),
+        stanza("`seal \"gcpckms\"`", "seal \"gcpckms\" {@}", google_seal::table()),
+        stanza("`seal \"azurekeyvault\"`", "seal \"azurekeyvault\" {@}", azure_seal::table()),
     ]
 }
 
-/// A setting as the page shows it.
+/// A setting's row in a table of the reference page.
 pub(super) struct SettingDocRow {
     key: &'static str,
     default: String,
@@ -102,25 +109,29 @@ fn render_table(rows: &[SettingDocRow]) -> String {
 fn the_tables_of_the_page_are_the_declarations() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     let written = std::fs::read_to_string(&path).unwrap();
-    let (mut stanzas, mut heading, mut parts) = (stanzas(), "", Vec::new());
+    let mut stanzas = stanzas();
+    let mut heading = "";
+    let mut parts = Vec::new();
     for part in written.split("\n\n") {
         if part.starts_with('#') {
             heading = part.trim_start_matches(['#', ' ']);
         }
         if part.starts_with("| Key |") {
-            let found = stanzas.iter().position(|stanza| stanza.0 == heading);
+            let found = stanzas.iter().position(|stanza| stanza.heading == heading);
             let found = found.unwrap_or_else(|| panic!("no settings are declared for {heading}"));
-            parts.push(render_table(&stanzas.remove(found).2));
+            parts.push(render_table(&stanzas.remove(found).rows));
         } else {
             parts.push(part.to_owned());
         }
     }
-    let missing: Vec<_> = stanzas.iter().map(|stanza| stanza.0).collect();
+    let missing: Vec<_> = stanzas.iter().map(|stanza| stanza.heading).collect();
     assert!(missing.is_empty(), "no `| Key |` table under {missing:?}");
+
     let page = parts.join("\n\n");
     if std::env::var_os(WRITE_DOCS_VARIABLE).is_some() {
         return std::fs::write(&path, page).unwrap();
     }
+
     let differs = written
         .lines()
         .zip(page.lines())
@@ -132,12 +143,17 @@ fn the_tables_of_the_page_are_the_declarations() {
     );
 }
 
-/// No setting takes a list of numbers, so the parser objects to one wherever it reads. A variable must not hide that.
+/// No setting accepts a list of numbers, so the parser reports a type error for every setting that it reads. An environment variable must not hide that error.
 #[test]
 fn every_declared_setting_is_read() {
-    for (heading, file, rows) in stanzas() {
+    for StanzaDoc {
+        heading,
+        template,
+        rows,
+    } in stanzas()
+    {
         for SettingDocRow { key, variable, .. } in rows {
-            let text = file.replace('@', &format!("\n{key} = [1]\n"));
+            let text = template.replace('@', &format!("\n{key} = [1]\n"));
             let source = syntax::ConfigSource {
                 file_index: 0,
                 name: "c.hcl".into(),

@@ -1,17 +1,17 @@
 //! Errors and warnings about a configuration, with their locations.
 //!
-//! Invariant: no text here ever holds a value that may be secret; keys and places only.
+//! Invariant: messages contain only keys and locations, never a value that may be secret.
 
 use std::{fmt, sync::Arc};
 
 /// Where a setting came from.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SettingOrigin {
-    /// A place in a file; line and column count from 1, columns in characters.
+    /// A location in a file. Columns are counted in characters.
     File {
-        /// Position of the file among all that were read, so that reports come out in reading order.
+        /// Position among all files that were read, so that diagnostics sort in reading order.
         file_index: usize,
-        /// The file as the operator named it.
+        /// The path as the operator specified it.
         file: Arc<str>,
         /// Line, from 1.
         line: usize,
@@ -20,7 +20,7 @@ pub enum SettingOrigin {
     },
     /// An environment variable.
     Env(String),
-    /// Something that is missing from all of it.
+    /// The configuration as a whole, for example when a setting is missing.
     Unlocated,
 }
 
@@ -36,16 +36,15 @@ impl fmt::Display for SettingOrigin {
     }
 }
 
-/// One mistake or warning.
+/// One error or warning.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConfigDiagnostic {
-    /// Where.
     pub origin: SettingOrigin,
-    /// What, in the operator's key names.
+    /// Refers to settings by the key names that the operator wrote.
     pub message: String,
 }
 
-/// A finding that lets the node start.
+/// A diagnostic that does not prevent the node from starting.
 pub(crate) type ConfigWarning = ConfigDiagnostic;
 
 impl fmt::Display for ConfigDiagnostic {
@@ -54,12 +53,12 @@ impl fmt::Display for ConfigDiagnostic {
     }
 }
 
-/// Every mistake of a configuration; one line each.
+/// All errors in a configuration, displayed one per line.
 #[derive(Debug)]
 pub struct ServerConfigError {
-    /// The mistakes, in reading order.
+    /// In reading order.
     pub errors: Vec<ConfigDiagnostic>,
-    /// What was odd besides.
+    /// Warnings found in the same run.
     pub warnings: Vec<ConfigWarning>,
 }
 
@@ -77,7 +76,7 @@ impl fmt::Display for ServerConfigError {
 
 impl std::error::Error for ServerConfigError {}
 
-/// Collects findings while a configuration is checked.
+/// Collects errors and warnings while a configuration is validated.
 #[derive(Debug, Default)]
 pub(super) struct ConfigReport {
     pub(super) errors: Vec<ConfigDiagnostic>,
@@ -99,7 +98,7 @@ impl ConfigReport {
         });
     }
 
-    /// Puts both lists into reading order, each finding once.
+    /// Sorts both lists into reading order and removes duplicates.
     pub(super) fn sort(&mut self) {
         for list in [&mut self.errors, &mut self.warnings] {
             list.sort();

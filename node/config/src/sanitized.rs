@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use super::{LogFormat, ServerConfig};
 
 impl ServerConfig {
-    /// What others may know of it.
+    /// The settings that are safe to return through the API.
     pub fn sanitized(&self) -> Map<String, Value> {
         let listeners = self.listeners.iter().map(|listener| {
             let config = json!({
@@ -19,6 +19,7 @@ impl ServerConfig {
             let config = json!({ "address": listener.socket.path.display().to_string() });
             json!({ "type": "unix", "config": config })
         });
+
         let log_format = match self.log_format {
             LogFormat::Standard => "standard",
             LogFormat::Json => "json",
@@ -28,6 +29,7 @@ impl ServerConfig {
             "path": self.storage.path.display().to_string(),
             "node_id": self.storage.node_id,
         });
+
         Map::from_iter([
             ("api_addr".to_owned(), self.api_addr.clone().into()),
             ("cluster_addr".to_owned(), self.cluster_addr.clone().into()),

@@ -1,4 +1,4 @@
-//! Selects the kind of seal.
+//! Dispatches a `seal` stanza to the parser for its type.
 
 use std::{path::Path, sync::Arc};
 
@@ -11,7 +11,7 @@ use super::{
 };
 use super::{pkcs11_seal, pkcs11_settings::LIB};
 
-/// The seal of one stanza. `data_dir` is where the PIN guard lives.
+/// Parses one `seal` stanza. `data_dir` is the directory for the PIN guard.
 pub(super) fn parse_by_type(
     label: &str,
     section: ConfigSection,
@@ -32,14 +32,15 @@ pub(super) fn parse_by_type(
             Some(SealSettings::Shamir)
         }
         _ => {
-            let message = "is not supported; use seal \"pkcs11\", \"awskms\", \"gcpckms\", \"azurekeyvault\", \"transit\", \"static\" or \"shamir\"";
+            let message = "is not supported; use seal \"pkcs11\", \"awskms\", \"gcpckms\", \
+                \"azurekeyvault\", \"transit\", \"static\" or \"shamir\"";
             report.add_error(&section.origin, format!("{} {message}", section.title));
             None
         }
     }
 }
 
-/// As in Vault, the environment alone can configure the seal; if it does not either, operators unseal the nodes.
+/// The seal when there is no stanza. As in Vault, environment variables alone can configure one; the default is Shamir.
 pub(super) fn from_environment(
     top: &ConfigSection,
     data_dir: Option<&Path>,

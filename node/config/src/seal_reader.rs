@@ -1,4 +1,4 @@
-//! Reads the settings of any seal.
+//! Helpers that the parsers of all seal types share.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::{
 
 const MAX_SECRET_FILE_BYTES: u64 = 4096;
 
-/// Reads the settings of a seal. An empty text counts as absent, and only the value that counts is parsed.
+/// Reads the settings of a seal. An empty string counts as unset, and of the file's and the environment's values only the effective one is parsed.
 pub(super) struct SealStanzaReader<'a> {
     pub(super) section: ConfigSection,
     pub(super) report: &'a mut ConfigReport,
@@ -74,7 +74,7 @@ impl SealStanzaReader<'_> {
     }
 }
 
-/// The content of a file that holds the secret `key`.
+/// Reads a file that contains a secret. `key` is the setting's name, for error messages.
 pub(super) fn read_secret_file(key: &str, path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
     use std::io::Read as _;
     let display_path = path.display();

@@ -1,6 +1,6 @@
-//! All `seal` stanzas together: names, priorities, and which may stand beside which.
+//! Parses all `seal` stanzas, and validates their names, priorities and combination.
 //!
-//! Source: Vault's Seal HA, whose settings are taken.
+//! Source: the settings follow Vault's Seal HA.
 
 use std::{os::unix::fs::MetadataExt as _, path::Path};
 
@@ -26,24 +26,23 @@ settings! {
     DISABLED: bool = Setting::new("disabled", false);
 }
 
-/// Longest name of a seal, bytes.
 const MAX_SEAL_NAME_BYTES: usize = 64;
 
-/// A seal, and what its stanza says of its place among the others.
+/// A seal with its name and its role in a migration.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NamedSealSettings {
     pub name: String,
     pub seal: SealSettings,
-    /// The cluster may still have it, and is to leave it.
+    /// The seal to migrate away from. The cluster may still be using it.
     pub disabled: bool,
 }
 
-/// What the `seal` stanzas say.
+/// All configured seals.
 #[derive(Clone, PartialEq)]
 pub struct SealStanzas {
-    /// The enabled one with the first priority.
+    /// The enabled seal with the lowest `priority` number.
     pub first: NamedSealSettings,
-    /// The other enabled ones by priority, then the disabled ones.
+    /// The other enabled seals by priority, then the disabled ones.
     pub(super) others: Vec<NamedSealSettings>,
     pub break_glass: bool,
 }
@@ -57,7 +56,7 @@ impl SealStanzas {
         self.iter_named().map(|named| &named.seal)
     }
 
-    /// Why a cluster at feature level `level` cannot use the enabled seals.
+    /// Fails if a cluster at feature level `level` cannot use the enabled seals.
     pub fn require_feature_level(&self, level: u32) -> Result<(), String> {
         let mut enabled = self.iter_named().filter(|named| !named.disabled);
         let Some(cloud) = enabled.find(|named| matches!(named.seal, SealSettings::Cloud(_))) else {
@@ -74,7 +73,7 @@ struct ParsedSealStanza {
     origin: SettingOrigin,
 }
 
-/// `None`: a mistake was reported. `data_dir` is where PIN guards live.
+/// Returns `None` if an error was reported. `data_dir` is the directory for the PIN guards.
 pub(super) fn parse_stanzas(
     top: &mut ConfigSection,
     data_dir: Option<&Path>,
@@ -92,6 +91,7 @@ pub(super) fn parse_stanzas(
         stanzas.push(parse_stanza(&block.label, section, data_dir, report));
     }
     let mut stanzas: Vec<_> = stanzas.into_iter().collect::<Option<_>>()?;
+
     stanzas.sort_by_key(|stanza| (stanza.named.disabled, stanza.priority));
     validate_enabled(&stanzas, multiseal, report);
     for (index, stanza) in stanzas.iter().enumerate() {
@@ -103,17 +103,19 @@ pub(super) fn parse_stanzas(
             report.add_error(&stanza.origin, reason);
         }
     }
+
     let mut named = stanzas.into_iter().map(|stanza| stanza.named).peekable();
     let first = match named.next_if(|named| !named.disabled) {
         Some(first) => first,
-        // The environment is about the disabled one then.
+        // All stanzas are disabled, so any environment variables refer to the old seal.
         None if named.peek().is_some() => with_default_name(SealSettings::Shamir),
         None => with_default_name(from_environment(top, data_dir, report)?),
     };
     if break_glass && first.seal.needs_unseal_keys() {
         report.add_error(
             &SettingOrigin::Unlocated,
-            "break_glass needs a seal to migrate to: \"pkcs11\", \"transit\" or \"static\", or a cloud seal",
+            "break_glass needs a seal to migrate to: \"pkcs11\", \"transit\" or \"static\", or a \
+             cloud seal",
         );
     }
     Some(SealStanzas {
@@ -140,21 +142,26 @@ fn parse_stanza(
     let origin = section.origin.clone();
     let disabled = section.take_flag(DISABLED, report);
     let priority = section.take_number(PRIORITY, 1..=u64::MAX, report);
+
     let name = section
         .take_string(NAME, report)
         .filter(|name| name.value != seal_type);
     if let Some(name) = &name {
-        // It becomes part of the names of a file and of variables.
+        // The name becomes part of a file name and of environment variable names.
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
         if name.value.len() > MAX_SEAL_NAME_BYTES || !name.value.chars().all(is_allowed) {
             report.add_error(
                 &name.origin,
-                format!("the name of a seal must be at most {MAX_SEAL_NAME_BYTES} letters, digits, - and _"),
+                format!(
+                    "the name of a seal must be at most {MAX_SEAL_NAME_BYTES} letters, digits, - \
+                     and _"
+                ),
             );
         } else if seal_type == "shamir" {
             report.add_error(&name.origin, "seal \"shamir\" takes no name");
         }
     }
+
     let name = name.map(|name| name.value);
     section.seal_name.clone_from(&name);
     let named = NamedSealSettings {
@@ -176,7 +183,8 @@ fn validate_enabled(stanzas: &[ParsedSealStanza], multiseal: bool, report: &mut 
         .collect();
     let Some(second) = enabled.get(1) else { return };
     if !multiseal {
-        let message = "a second seal is configured: set enable_multiseal = true to use both, or disabled = true in the seal to migrate from";
+        let message = "a second seal is configured: set enable_multiseal = true to use both, or \
+            disabled = true in the seal to migrate from";
         return report.add_error(&second.origin, message);
     }
     if let Some(extra) = enabled.get(MAX_SEALS) {
@@ -185,49 +193,59 @@ fn validate_enabled(stanzas: &[ParsedSealStanza], multiseal: bool, report: &mut 
             format!("at most {MAX_SEALS} seals can be enabled"),
         );
     }
+
     for stanza in enabled {
         match stanza.named.seal {
-            SealSettings::Shamir => report.add_error(&stanza.origin, "seal \"shamir\" cannot be one of several seals"),
-            _ if stanza.priority.is_none() => report.add_error(&stanza.origin, "with multi-seal, each seal needs a priority"),
-            SealSettings::Static(_) | SealSettings::Transit(_) | SealSettings::Cloud(_) => report.add_warning(
+            SealSettings::Shamir => report.add_error(
                 &stanza.origin,
-                "this seal alone can decrypt all data with a key in the node's memory, so seal wrap adds no protection, regardless of the \
-                 other seals",
+                "seal \"shamir\" cannot be one of several seals",
             ),
+            _ if stanza.priority.is_none() => report.add_error(
+                &stanza.origin,
+                "with multi-seal, each seal needs a priority",
+            ),
+            SealSettings::Static(_) | SealSettings::Transit(_) | SealSettings::Cloud(_) => report
+                .add_warning(
+                    &stanza.origin,
+                    "this seal alone can decrypt all data with a key in the node's memory, so seal \
+                     wrap adds no protection, regardless of the other seals",
+                ),
             SealSettings::Pkcs11(_) => {}
         }
     }
 }
 
-/// Why two stanzas cannot both be there.
+/// Returns the reason, if any, why two stanzas cannot be used together.
 fn find_conflict(first: &ParsedSealStanza, second: &ParsedSealStanza) -> Option<&'static str> {
     let are_enabled = !first.named.disabled && !second.named.disabled;
     let hsms = first.named.seal.hsm().zip(second.named.seal.hsm());
     if first.named.name == second.named.name {
         Some(
-            "two seals have the same name: give the new seal a `name`, and leave the existing seal unchanged",
+            "two seals have the same name: give the new seal a `name`, and leave the existing \
+             seal unchanged",
         )
     } else if are_enabled && first.priority.is_some() && first.priority == second.priority {
         Some("two seals have the same priority")
     } else if hsms.is_some_and(|(first, second)| share_a_library(first, second)) {
         Some(
-            "two seals load the same PKCS#11 library, and would close each other's sessions: set isolation = \"process\" in one of them",
+            "two seals load the same PKCS#11 library, and would close each other's sessions: set \
+             isolation = \"process\" in one of them",
         )
     } else {
         None
     }
 }
 
-/// The loader knows a library by its file, whatever links lead there.
+/// Whether both seals load the same module into the server process. The dynamic loader identifies a library by its device and inode, regardless of links.
 fn share_a_library(first: &HsmSeal, second: &HsmSeal) -> bool {
     if first.helper_max_memory_bytes.is_some() || second.helper_max_memory_bytes.is_some() {
         return false;
     }
-    let file = |seal: &HsmSeal| {
+    let file_id = |seal: &HsmSeal| {
         seal.lib
             .metadata()
             .ok()
             .map(|file| (file.dev(), file.ino()))
     };
-    first.lib == second.lib || file(first).is_some_and(|first| Some(first) == file(second))
+    first.lib == second.lib || file_id(first).is_some_and(|id| Some(id) == file_id(second))
 }

@@ -1,8 +1,6 @@
-//! One block of settings, each read by its declaration from the file and the environment.
+//! Reads the declared settings of one block from the file and the environment.
 //!
-//! Every `take_*` reports what does not fit and gives `None`, so that a check runs to its end and all mistakes come
-//! out at once. [`ConfigSection::finish`] then judges the keys that were not taken: known to Vault and not needed (warning) or
-//! unknown (mistake).
+//! Every `take_*` method reports an invalid value and returns `None`, so that validation continues and finds all errors in one run. [`ConfigSection::finish`] then reports the remaining keys: a warning for a Vault setting that has no effect, and an error for an unknown one.
 
 use std::time::Duration;
 
@@ -29,13 +27,13 @@ impl<T> WithOrigin<T> {
     }
 }
 
-/// A block being read.
+/// A block that is being parsed. Entries are removed as they are taken.
 pub(super) struct ConfigSection {
     /// For messages, e.g. `listener "tcp"`; empty for the top level.
     pub(super) title: String,
     pub(super) origin: SettingOrigin,
     pub(super) environment: Environment,
-    /// A seal's own name, which those of its variables end with: one HSM's PIN must never reach another.
+    /// The name of a named seal, which is appended to its environment variables: one HSM's PIN must never be sent to another.
     pub(super) seal_name: Option<String>,
     entries: Vec<ConfigEntry>,
     supported_keys: Vec<&'static str>,
@@ -49,7 +47,6 @@ pub(super) struct LabelledBlock {
 }
 
 impl ConfigSection {
-    /// The top level.
     pub(super) fn top_level(entries: Vec<ConfigEntry>, environment: &Environment) -> Self {
         Self {
             title: String::new(),
@@ -61,7 +58,7 @@ impl ConfigSection {
         }
     }
 
-    /// A block inside this one.
+    /// Creates a section for a block nested in this one.
     pub(super) fn subsection(
         &self,
         title: impl Into<String>,
@@ -75,13 +72,13 @@ impl ConfigSection {
         }
     }
 
-    /// `text`, with `_NAME` after it in a seal that has a name.
+    /// Appends `_NAME` to `text` if this section is a named seal.
     pub(super) fn with_seal_name(&self, text: &str) -> String {
         let name = self.seal_name.as_ref();
         name.map_or_else(|| text.to_owned(), |name| format!("{text}_{name}"))
     }
 
-    /// `title.key`, for messages.
+    /// Returns `title: key`, for messages.
     fn qualified_key(&self, key: &str) -> String {
         if self.title.is_empty() {
             key.to_owned()
@@ -90,9 +87,10 @@ impl ConfigSection {
         }
     }
 
-    /// As if `key = "text"` were written at `at`.
+    /// Adds an entry as if `key = "text"` were written at `origin`.
     pub(super) fn add_text(&mut self, key: &str, text: Zeroizing<String>, origin: &SettingOrigin) {
-        let (name, value) = (key.to_owned(), ConfigValue::Text(text));
+        let name = key.to_owned();
+        let value = ConfigValue::Text(text);
         let node = ConfigNode {
             origin: origin.clone(),
             value,
@@ -114,7 +112,7 @@ impl ConfigSection {
         taken
     }
 
-    /// Removes the one entry called `key`; a second one is a mistake. `null` counts as absent.
+    /// Removes the entry called `key`, and reports any duplicate as an error. `null` counts as unset.
     fn take_entry(&mut self, key: &'static str, report: &mut ConfigReport) -> Option<ConfigEntry> {
         let mut matching = self.take_all(key).into_iter();
         let first = matching.next();
@@ -144,7 +142,7 @@ impl ConfigSection {
         );
     }
 
-    /// What the setting's environment variable says.
+    /// The setting's value from the environment.
     pub(super) fn env_value(
         &self,
         setting: Setting<impl Copy>,
@@ -164,7 +162,7 @@ impl ConfigSection {
         ))
     }
 
-    /// What the file says; numbers and booleans count as what was written.
+    /// Takes the setting's value from the file. Numbers and booleans are converted to strings.
     fn take_file_value(
         &mut self,
         setting: Setting<impl Copy>,
@@ -179,7 +177,8 @@ impl ConfigSection {
             }
             ConfigValue::Number(number) => {
                 if matches!(number.literal.as_bytes(), [b'0', b'0'..=b'9', ..]) {
-                    let message = "is read as a decimal number without its leading zeros; put it in quotes to keep them";
+                    let message = "is read as a decimal number without its leading zeros; put it \
+                        in quotes to keep them";
                     report.add_warning(
                         &node.origin,
                         format!("{} {message}", self.qualified_key(key)),
@@ -198,7 +197,7 @@ impl ConfigSection {
         }
     }
 
-    /// A text from the file or the environment. Both are looked at, so that neither hides a mistake.
+    /// Takes a possibly secret string from the file or the environment. Both are always read, so that neither hides an error in the other.
     pub(super) fn take_text(
         &mut self,
         setting: Setting<impl Copy>,
@@ -210,7 +209,7 @@ impl ConfigSection {
         )
     }
 
-    /// A text that is no secret and, when given, not empty: the empty one counts as absent.
+    /// Takes a string that is not secret. An empty string counts as unset.
     pub(super) fn take_string(
         &mut self,
         setting: Setting<impl Copy>,
@@ -221,7 +220,7 @@ impl ConfigSection {
             .filter(|text| !text.value.is_empty())
     }
 
-    /// A list of texts, or one text with commas in it; from the file only.
+    /// Takes a list of strings or one comma-separated string, from the file only.
     pub(super) fn take_list(
         &mut self,
         Setting { key, .. }: Setting,
@@ -255,7 +254,7 @@ impl ConfigSection {
         report: &mut ConfigReport,
     ) -> Option<WithOrigin<T>> {
         let in_file = self.take_file_value(setting, report);
-        let mut parsed = |text: WithOrigin<Zeroizing<String>>, subject: &str| {
+        let mut parse_or_report = |text: WithOrigin<Zeroizing<String>>, subject: &str| {
             let parsed = parse(&text.value);
             if parsed.is_none() {
                 report.add_error(&text.origin, format!("{subject}must be {expected}"));
@@ -263,13 +262,15 @@ impl ConfigSection {
             Some(WithOrigin::new(parsed?, text.origin))
         };
         let subject = format!("{} ", self.qualified_key(setting.key));
-        let in_file = in_file.and_then(|text| parsed(text, &subject));
-        // The origin of a variable names it already.
-        let in_environment = self.env_value(setting).and_then(|text| parsed(text, ""));
+        let in_file = in_file.and_then(|text| parse_or_report(text, &subject));
+        // No subject is needed: the origin already names the variable.
+        let in_environment = self
+            .env_value(setting)
+            .and_then(|text| parse_or_report(text, ""));
         setting.apply_precedence(in_file, in_environment)
     }
 
-    /// A boolean; also `"true"`, `1` and what else Go takes.
+    /// Takes a boolean in any form that Go accepts, such as `"true"` or `1`.
     pub(super) fn take_bool(
         &mut self,
         setting: Setting<impl Copy>,
@@ -279,12 +280,12 @@ impl ConfigSection {
             .map(|parsed| parsed.value)
     }
 
-    /// A boolean, or its default.
+    /// Takes a boolean, or returns its default.
     pub(super) fn take_flag(&mut self, setting: Setting<bool>, report: &mut ConfigReport) -> bool {
         self.take_bool(setting, report).unwrap_or(setting.default)
     }
 
-    /// A whole number within `range`.
+    /// Takes an integer within `range`.
     pub(super) fn take_number(
         &mut self,
         setting: Setting<impl Copy>,
@@ -301,7 +302,7 @@ impl ConfigSection {
             .map(|parsed| parsed.value)
     }
 
-    /// A duration; a bare number is seconds.
+    /// Takes a duration. A bare number is in seconds.
     pub(super) fn take_duration(
         &mut self,
         setting: Setting<impl Copy>,
@@ -315,7 +316,7 @@ impl ConfigSection {
         )
     }
 
-    /// Every block called `key` that has no label, as `retry_join { … }` or a JSON list of objects.
+    /// Takes every unlabelled block called `key`, such as `retry_join { … }` or a JSON list of objects.
     pub(super) fn take_blocks(
         &mut self,
         key: &'static str,
@@ -341,7 +342,7 @@ impl ConfigSection {
         blocks
     }
 
-    /// Every block called `key` that has one label, as `listener "tcp" { … }`; `type = "tcp"` inside does too.
+    /// Takes every block called `key` with one label, such as `listener "tcp" { … }`. `type = "tcp"` inside the block also serves as the label.
     pub(super) fn take_labelled(
         &mut self,
         key: &'static str,
@@ -353,6 +354,7 @@ impl ConfigSection {
                 value: mut entries,
                 origin,
             } = block;
+
             let type_position = entries.iter().position(|entry| {
                 entry.name == "type" && matches!(entry.node.value, ConfigValue::Text(_))
             });
@@ -367,6 +369,7 @@ impl ConfigSection {
                 }
                 continue;
             }
+
             if entries.is_empty() {
                 report.add_error(&origin, format!("{key} needs a type: {key} \"…\" {{ … }}"));
             }
@@ -377,7 +380,7 @@ impl ConfigSection {
         blocks
     }
 
-    /// Judges the keys that were not taken.
+    /// Reports the keys that were not taken: a warning for those in `ignored`, with the reason listed there, and an error for all others.
     pub(super) fn finish(self, ignored: &[(&'static str, &str)], report: &mut ConfigReport) {
         let mut candidates = self.supported_keys.clone();
         candidates.extend(ignored.iter().map(|(name, _)| *name));
@@ -392,6 +395,7 @@ impl ConfigSection {
                 );
                 continue;
             }
+
             let hint = closest_match(&entry.name, &candidates)
                 .map(|name| format!("; did you mean {name}?"))
                 .unwrap_or_default();
@@ -433,7 +437,7 @@ fn collect_labelled_blocks(
     }
 }
 
-/// The elements of a list, lists in it included; a single value is a list of one.
+/// Flattens nested lists. A single value becomes a list of one.
 fn flatten(node: ConfigNode) -> Vec<ConfigNode> {
     match node.value {
         ConfigValue::List(items) => items.into_iter().flat_map(flatten).collect(),

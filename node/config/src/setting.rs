@@ -8,17 +8,17 @@
 pub(super) struct Setting<T = DefaultDescription> {
     pub(super) key: &'static str,
     pub(super) default: T,
-    /// Its environment variable, without the prefix.
+    /// The environment variable, without the prefix.
     pub(super) variable: Option<&'static str>,
-    /// Variables that have no prefix, such as a cloud's own. They go before `variable`.
+    /// Variables without a prefix, such as a cloud provider's own. They take precedence over `variable`.
     pub(super) unprefixed_variables: &'static [&'static str],
-    /// Whether the file goes before that variable.
+    /// Whether the file takes precedence over the environment.
     file_takes_precedence: bool,
-    /// Whether a value without quotes keeps its digits as they are written.
+    /// Whether an unquoted number keeps its digits exactly as written.
     pub(super) is_verbatim: bool,
 }
 
-/// Words in place of a default that is not a fixed value, such as "required" or "none".
+/// Describes a default that is not a fixed value, such as "required" or "none".
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DefaultDescription(
     #[cfg_attr(not(test), expect(dead_code, reason = "for the documentation"))]
@@ -26,7 +26,7 @@ pub(super) struct DefaultDescription(
 );
 
 impl Setting {
-    /// A setting without a fixed default; `default` tells the reader what holds if it is absent.
+    /// A setting without a fixed default. `default` documents what applies when it is unset.
     pub(super) const fn described(key: &'static str, default: &'static str) -> Self {
         Self::new(key, DefaultDescription(default))
     }
@@ -44,31 +44,31 @@ impl<T: Copy> Setting<T> {
         }
     }
 
-    /// Takes a number as it is written, with its leading zeros.
+    /// Keeps a number as written, including its leading zeros.
     pub(super) const fn verbatim(mut self) -> Self {
         self.is_verbatim = true;
         self
     }
 
-    /// Adds a variable that goes before the file.
+    /// Adds a prefixed variable, which takes precedence over the file.
     pub(super) const fn env(mut self, variable: &'static str) -> Self {
         self.variable = Some(variable);
         self
     }
 
-    /// Adds variables by their whole names, which go before the file.
+    /// Adds variables by their full names. They take precedence over the file.
     pub(super) const fn plain_env(mut self, variables: &'static [&'static str]) -> Self {
         self.unprefixed_variables = variables;
         self
     }
 
-    /// Adds a variable that clients read too. The file goes first: the variable may be meant for somebody who works at this machine.
+    /// Adds a variable that clients also read. The file takes precedence, because the variable may be meant for a user's CLI on this host.
     pub(super) const fn client_env(mut self, variable: &'static str) -> Self {
         self.file_takes_precedence = true;
         self.env(variable)
     }
 
-    /// The one of the two values that counts.
+    /// Returns the value that takes precedence.
     pub(super) fn apply_precedence<V>(
         self,
         in_file: Option<V>,

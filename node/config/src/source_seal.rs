@@ -1,8 +1,8 @@
-//! The seal of the server that `operator import` reads a snapshot of, from that server's configuration.
+//! Loads the seal of the source server for `operator import`, from that server's configuration.
 //!
 //! Invariants
 //! - Only the `seal` stanza of the snapshot's type is checked.
-//! - The variables that name the target of the import never configure the source's seal.
+//! - The variables that specify the import's target never configure the source's seal.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ use super::{
     section::ConfigSection,
 };
 
-/// What follows `VAULT_` in the variables that both clients and the transit seal read.
+/// Suffixes, after `VAULT_`, of the variables that both clients and the transit seal read.
 const CLIENT_VARIABLES: &[&str] = &[
     "ADDR",
     "TOKEN",
@@ -28,9 +28,10 @@ const CLIENT_VARIABLES: &[&str] = &[
     "TLS_SERVER_NAME",
     "SKIP_VERIFY",
 ];
-const TRANSIT_HINT: &str = "\nVAULT_ADDR, VAULT_TOKEN and the other client variables are for the target, and are not used for this seal";
+const TRANSIT_HINT: &str = "\nVAULT_ADDR, VAULT_TOKEN and the other client variables are for the \
+    target, and are not used for this seal";
 
-/// The seal of type `kind` in the file or directory at `path`. An enabled one is preferred.
+/// Loads the seal of type `seal_type` from the file or directory at `path`. An enabled stanza is preferred to a disabled one.
 pub fn load_source_seal(
     path: &Path,
     seal_type: &str,
@@ -39,6 +40,7 @@ pub fn load_source_seal(
     let mut report = ConfigReport::default();
     let environment = environment.without(CLIENT_VARIABLES);
     let mut top = ConfigSection::top_level(read_entries(path, &mut report), &environment);
+
     let mut stanzas = Vec::new();
     let mut other_titles = Vec::new();
     for block in top.take_labelled("seal", &mut report) {
@@ -53,6 +55,7 @@ pub fn load_source_seal(
     if !report.errors.is_empty() {
         return Err(into_error(report).to_string());
     }
+
     let Some((_, mut section)) = stanzas.into_iter().min_by_key(|(disabled, _)| *disabled) else {
         if other_titles.is_empty() {
             other_titles.push("no seal stanza".to_owned());
@@ -63,20 +66,26 @@ pub fn load_source_seal(
             other_titles.join(" and ")
         ));
     };
+
     let name = section.take_string(NAME, &mut report);
     section.seal_name = name.map(|name| name.value).filter(|name| name != seal_type);
-    // They do not affect decryption.
+    // Discard settings that do not affect decryption.
     for key in [PRIORITY.key, "key_id_prefix"] {
         section.take_all(key);
     }
+
     let seal = parse_by_type(seal_type, section, None, &mut report);
+    if let Some(seal) = seal
+        && report.errors.is_empty()
+    {
+        return Ok(seal);
+    }
     let hint = if seal_type == "transit" {
         TRANSIT_HINT
     } else {
         ""
     };
-    let seal = seal.filter(|_| report.errors.is_empty());
-    seal.ok_or_else(|| format!("{}{hint}", into_error(report)))
+    Err(format!("{}{hint}", into_error(report)))
 }
 
 #[cfg(test)]

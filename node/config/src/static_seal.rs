@@ -1,10 +1,10 @@
-//! `seal "static"`: the seal key is in the configuration, or beside it, instead of in an HSM.
+//! `seal "static"`: the seal key is in the configuration, a file or an environment variable, instead of in an HSM.
 //!
 //! Invariants
-//! - It is never chosen silently: the stanza must be there, and a warning says what it means.
-//! - Keys are in no message.
+//! - It is never selected implicitly: it must be configured, and a warning explains the risk.
+//! - No message contains a key.
 //!
-//! Source: OpenBao's seal of that name, whose settings, variables and forms of keys are taken.
+//! Source: the settings, environment variables and key encodings follow OpenBao's seal of the same name.
 
 use std::{path::Path, sync::Arc};
 
@@ -27,15 +27,15 @@ settings! {
     PREVIOUS_KEY = Setting::described("previous_key", "none").env("STATIC_SEAL_PREVIOUS_KEY");
 }
 
-/// Longest name of a key, bytes.
 const MAX_KEY_ID_BYTES: usize = 255;
 
-/// The configured keys, the current one first.
+/// Returns the configured keys, the current one first.
 pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<Vec<Arc<StaticKey>>> {
     let origin = reader.section.origin.clone();
     let initial_error_count = reader.report.errors.len();
-    let current = take_key(&mut reader, [CURRENT_KEY_ID, CURRENT_KEY]);
-    let previous = take_key(&mut reader, [PREVIOUS_KEY_ID, PREVIOUS_KEY]);
+    let current = take_key(&mut reader, CURRENT_KEY_ID, CURRENT_KEY);
+    let previous = take_key(&mut reader, PREVIOUS_KEY_ID, PREVIOUS_KEY);
+
     if current.is_none() && reader.report.errors.len() == initial_error_count {
         reader.add_error(&origin, "current_key_id and current_key must be set");
     }
@@ -44,23 +44,35 @@ pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<Vec<Arc<S
     {
         reader.add_error(
             &origin,
-            "each key must have exactly one ID, and different keys different IDs: check current_key_id and previous_key_id",
+            "each key must have exactly one ID, and different keys different IDs: check \
+             current_key_id and previous_key_id",
         );
     }
     reader.add_warning(
         &origin,
-        "no HSM protects the keys: anyone with this key and a data directory or a snapshot can decrypt all data",
+        "no HSM protects the keys: anyone with this key and a data directory or a snapshot can \
+         decrypt all data",
     );
+
     let failed = reader.report.errors.len() > initial_error_count;
     reader.section.finish(&[], reader.report);
+    if failed {
+        return None;
+    }
     let keys = [Some(current?), previous];
-    (!failed).then(|| keys.into_iter().flatten().map(Arc::new).collect())
+    Some(keys.into_iter().flatten().map(Arc::new).collect())
 }
 
-/// A key and its id; they belong together.
-fn take_key(reader: &mut SealStanzaReader<'_>, [id, key]: [Setting; 2]) -> Option<StaticKey> {
-    let (id_name, key_name) = (id.key, key.key);
-    let (id, text) = (reader.take_string(id), reader.take_secret(key));
+/// Takes a key and its ID, which must be set together.
+fn take_key(
+    reader: &mut SealStanzaReader<'_>,
+    id_setting: Setting,
+    key_setting: Setting,
+) -> Option<StaticKey> {
+    let id_name = id_setting.key;
+    let key_name = key_setting.key;
+    let id = reader.take_string(id_setting);
+    let text = reader.take_secret(key_setting);
     let (id, text) = match (id, text) {
         (Some(id), Some(text)) => (id, text),
         (None, None) => return None,
@@ -78,6 +90,7 @@ fn take_key(reader: &mut SealStanzaReader<'_>, [id, key]: [Setting; 2]) -> Optio
         reader.add_error(&id.origin, format!("{id_name} is too long"));
         return None;
     }
+
     let bytes = if let Some(name) = text.value.strip_prefix("env://") {
         let variable = reader.section.environment.get(name);
         variable
@@ -88,6 +101,7 @@ fn take_key(reader: &mut SealStanzaReader<'_>, [id, key]: [Setting; 2]) -> Optio
     } else {
         Ok(Zeroizing::new(text.value.as_bytes().to_vec()))
     };
+
     let decoded = bytes.and_then(|bytes| {
         decode_key(&bytes).ok_or_else(|| {
             format!("{key_name} must be 32 bytes, in hexadecimal, in base64, or raw in a file")
@@ -102,9 +116,9 @@ fn take_key(reader: &mut SealStanzaReader<'_>, [id, key]: [Setting; 2]) -> Optio
     }
 }
 
-/// Tells the forms apart by their length.
+/// Decodes a raw, hexadecimal or base64 key. The length determines the encoding.
 fn decode_key(input: &[u8]) -> Option<Zeroizing<[u8; 32]>> {
-    // Before anything is trimmed: the last byte of a key may be a line break.
+    // Check for a raw key before trimming, because its last byte may be a line break.
     if let Ok(key) = <[u8; 32]>::try_from(input) {
         return Some(Zeroizing::new(key));
     }

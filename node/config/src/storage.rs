@@ -1,5 +1,4 @@
-//! `storage "raft"` and its `retry_join` blocks; `storage "file"` is the same for a node that stays alone, and
-//! `storage "inmem"` for one that is only tried out.
+//! Parses `storage "raft"` and its `retry_join` blocks. `storage "file"` is treated as single-node Raft storage, and `storage "inmem"` as temporary Raft storage for testing.
 
 use std::{
     ops::RangeInclusive,
@@ -96,23 +95,23 @@ settings! {
     LEADER_TLS_SERVERNAME = Setting::described("leader_tls_servername", "the host in the URL");
 }
 
-/// Where a made-up name is kept, as in Vault.
+/// The file in the data directory that stores a generated node ID, as in Vault.
 const NODE_ID_FILE: &str = "node-id";
 const MAX_NODE_ID_BYTES: usize = 256;
-/// The storage that is gone when the server ends.
+/// The storage type whose data is discarded when the server exits.
 const INMEM_STORAGE_TYPE: &str = "inmem";
 const MIN_SNAPSHOT_INTERVAL: Duration = Duration::from_millis(5);
 const MAX_SNAPSHOT_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// Autopilot that looks less often looks at nothing.
+/// A longer interval would effectively disable autopilot.
 const MAX_AUTOPILOT_INTERVAL: Duration = Duration::from_secs(3600);
 const SCRUB_INTERVAL_RANGE: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(8760 * 3600);
 const MIN_SCRUB_BYTES_PER_SECOND: u64 = 64 << 10;
-/// Peers refuse larger frames.
+/// Peers reject larger frames.
 const ENTRY_SIZE_LIMIT_BYTES: u64 = 4 << 20;
 
 impl RaftStorageConfig {
-    /// Keeps a made-up name in the data directory, which is created if need be, for the next start.
+    /// Stores a newly generated node ID for the next start. Creates the data directory if necessary.
     ///
     /// # Errors
     /// The directory or the file cannot be written.
@@ -138,14 +137,14 @@ impl RaftStorageConfig {
     }
 }
 
-/// The node's own addresses, where the storage block has them.
+/// The node's advertised addresses, if they are set in the storage stanza.
 #[derive(Default)]
 pub(super) struct AdvertisedAddresses {
     pub(super) api_addr: Option<WithOrigin<String>>,
     pub(super) cluster_addr: Option<WithOrigin<String>>,
 }
 
-/// The one storage block.
+/// Parses the `storage` stanza, of which there must be exactly one.
 pub(super) fn parse_stanza(
     top: &mut ConfigSection,
     advertised: &mut AdvertisedAddresses,
@@ -162,12 +161,13 @@ pub(super) fn parse_stanza(
     for extra in blocks {
         report.add_error(&extra.origin, "storage is configured twice");
     }
-    // What Vault's first lessons use.
+
+    // Vault's introductory tutorials use `storage "file"`.
     if block.label == "file" {
         report.add_warning(
             &block.origin,
-            "storage \"file\" is treated as a single-node storage \"raft\" cluster in path; existing Vault data in that directory is not \
-             read",
+            "storage \"file\" is treated as a single-node storage \"raft\" cluster in path; \
+             existing Vault data in that directory is not read",
         );
     } else if block.label == INMEM_STORAGE_TYPE {
         report.add_warning(
@@ -177,9 +177,10 @@ pub(super) fn parse_stanza(
     } else if block.label != "raft" {
         let hint = if ignored_settings::UNSUPPORTED_STORAGE_BACKENDS.contains(&block.label.as_str())
         {
-            "is not supported, and its data cannot be read in place. To migrate: replace this block with storage \"raft\" { path = \"…\" } \
-             on an empty directory, run `strongroom operator init`, then copy from the running Vault with `strongroom migrate \
-             -from=URL` (docs/start/migrate.md), or import a Raft snapshot (docs/start/import.md)"
+            "is not supported, and its data cannot be read in place. To migrate: replace this \
+             block with storage \"raft\" { path = \"…\" } on an empty directory, run `strongroom \
+             operator init`, then copy from the running Vault with `strongroom migrate -from=URL` \
+             (docs/start/migrate.md), or import a Raft snapshot (docs/start/import.md)"
         } else {
             "is not a known storage type; use storage \"raft\""
         };
@@ -203,11 +204,15 @@ fn parse_raft_storage(
     } else {
         take_data_dir(&mut section, report)
     };
-    let data_dir = path.as_deref().filter(|_| !is_temporary);
+    let data_dir = if is_temporary { None } else { path.as_deref() };
     let node_id = match resolve_node_id(&mut section, data_dir, report) {
-        None if is_temporary => Some((uuid::Uuid::new_v4().to_string(), false)),
+        None if is_temporary => Some(ResolvedNodeId {
+            id: uuid::Uuid::new_v4().to_string(),
+            needs_persisting: false,
+        }),
         resolved => resolved,
     };
+
     let multiplier = section
         .take_number(PERFORMANCE_MULTIPLIER, 0..=10, report)
         .filter(|multiplier| *multiplier != 0)
@@ -221,6 +226,7 @@ fn parse_raft_storage(
     let disk_reserve = section
         .take_number(DISK_RESERVE, 0..=u64::MAX, report)
         .filter(|reserve| *reserve != 0);
+
     let non_voter = section.take_flag(RETRY_JOIN_AS_NON_VOTER, report);
     let leader_ineligible = section.take_flag(LEADER_INELIGIBLE, report);
     let leave_on_shutdown = section.take_flag(LEAVE_ON_SHUTDOWN, report);
@@ -229,6 +235,7 @@ fn parse_raft_storage(
     let update_interval = take_autopilot_interval(&mut section, AUTOPILOT_UPDATE_INTERVAL, report);
     let reconcile_interval =
         take_autopilot_interval(&mut section, AUTOPILOT_RECONCILE_INTERVAL, report);
+
     let retry_join: Vec<RetryJoin> = section
         .take_blocks("retry_join", report)
         .into_iter()
@@ -245,12 +252,13 @@ fn parse_raft_storage(
         cluster_addr: section.take_string(CLUSTER_ADDR, report),
     };
     section.finish(ignored_settings::STORAGE, report);
-    let (node_id, node_id_is_new) = node_id?;
+
+    let node_id = node_id?;
     Some(RaftStorageConfig {
         path: path?,
         is_temporary,
-        node_id,
-        node_id_is_new,
+        node_id: node_id.id,
+        node_id_is_new: node_id.needs_persisting,
         performance_multiplier: u32::try_from(multiplier).unwrap_or(u32::MAX),
         max_entry_size: usize::try_from(max_entry_size).unwrap_or(usize::MAX),
         disk_reserve_bytes: disk_reserve,
@@ -267,7 +275,7 @@ fn parse_raft_storage(
     })
 }
 
-/// When to take snapshots and how much log to keep.
+/// Takes the settings for when to snapshot and how much log to keep.
 fn take_snapshot_options(
     section: &mut ConfigSection,
     report: &mut ConfigReport,
@@ -281,9 +289,10 @@ fn take_snapshot_options(
     options.threshold = threshold.unwrap_or(SNAPSHOT_THRESHOLD.default);
     if let Some(entries) = section.take_number(TRAILING_LOGS, 0..=u64::MAX, report) {
         options.trailing_logs = entries;
-        // Who asks for a number of entries gets them, whatever they weigh.
+        // An explicit number of entries is kept regardless of their size.
         options.trailing_bytes = u64::MAX;
     }
+
     if let Some(interval) = section.take_duration(SNAPSHOT_INTERVAL, report) {
         if (MIN_SNAPSHOT_INTERVAL..=MAX_SNAPSHOT_INTERVAL).contains(&interval.value) {
             options.interval = interval.value;
@@ -346,7 +355,7 @@ fn take_redundancy_zone(section: &mut ConfigSection, report: &mut ConfigReport) 
     configured.value
 }
 
-/// 0 is as good as absent, as in Vault.
+/// As in Vault, zero counts as unset.
 fn take_autopilot_interval(
     section: &mut ConfigSection,
     setting: Setting,
@@ -381,12 +390,18 @@ fn take_data_dir(section: &mut ConfigSection, report: &mut ConfigReport) -> Opti
     Some(path)
 }
 
-/// The name and whether it was generated just now.
+struct ResolvedNodeId {
+    id: String,
+    /// The ID was just generated, and must be stored in the data directory.
+    needs_persisting: bool,
+}
+
+/// Returns the configured node ID, or else the stored one, or else a newly generated one.
 fn resolve_node_id(
     section: &mut ConfigSection,
     data_dir: Option<&Path>,
     report: &mut ConfigReport,
-) -> Option<(String, bool)> {
+) -> Option<ResolvedNodeId> {
     if let Some(configured) = section.take_string(NODE_ID, report) {
         if let Err(reason) = validate_name(&configured.value) {
             report.add_error(
@@ -395,11 +410,18 @@ fn resolve_node_id(
             );
             return None;
         }
-        return Some((configured.value, false));
+        return Some(ResolvedNodeId {
+            id: configured.value,
+            needs_persisting: false,
+        });
     }
+
     let id_file = data_dir?.join(NODE_ID_FILE);
     match std::fs::read_to_string(&id_file) {
-        Ok(text) if validate_name(text.trim()).is_ok() => Some((text.trim().to_owned(), false)),
+        Ok(text) if validate_name(text.trim()).is_ok() => Some(ResolvedNodeId {
+            id: text.trim().to_owned(),
+            needs_persisting: false,
+        }),
         Ok(_) => {
             report.add_error(
                 &section.origin,
@@ -411,9 +433,10 @@ fn resolve_node_id(
             );
             None
         }
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            Some((uuid::Uuid::new_v4().to_string(), true))
-        }
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Some(ResolvedNodeId {
+            id: uuid::Uuid::new_v4().to_string(),
+            needs_persisting: true,
+        }),
         Err(error) => {
             report.add_error(
                 &section.origin,
@@ -463,6 +486,7 @@ fn take_join_target(
 ) -> Option<RetryJoinTarget> {
     let address = section.take_string(LEADER_API_ADDR, report);
     let auto_join = section.take_text(AUTO_JOIN, report);
+
     let scheme = section.take_string(AUTO_JOIN_SCHEME, report);
     if let Some(scheme) = &scheme
         && !["http", "https"].contains(&scheme.value.as_str())
@@ -476,10 +500,11 @@ fn take_join_target(
         || AUTO_JOIN_SCHEME.default.to_owned(),
         |configured| configured.value,
     );
-    let port = section.take_number(AUTO_JOIN_PORT, 1..=u16::MAX.into(), report);
-    let port = port
+    let port = section
+        .take_number(AUTO_JOIN_PORT, 1..=u16::MAX.into(), report)
         .and_then(|port| port.try_into().ok())
         .unwrap_or(AUTO_JOIN_PORT.default);
+
     let (origin, reason) = match (&address, &auto_join) {
         (Some(configured), None) => match expand_and_parse(&configured.value, NodeUrl::parse) {
             Ok(url) => return Some(RetryJoinTarget::LeaderApiAddr(url.to_string())),
@@ -504,10 +529,10 @@ fn take_join_target(
     None
 }
 
-/// Files or PEM text for each of the three, not both.
+/// The CA, the client certificate and its key can each be given as a file or as inline PEM, but not both.
 fn take_join_tls(section: &mut ConfigSection, report: &mut ConfigReport) -> ClientTlsSettings {
     let server_name = section.take_string(LEADER_TLS_SERVERNAME, report);
-    // Only a warning: a node that has joined does not use it any more.
+    // Only a warning, because a node that has already joined no longer uses this setting.
     if let Some(name) = &server_name
         && let Err(error) = ServerVerifier::server_name(&name.value)
     {
@@ -517,9 +542,11 @@ fn take_join_tls(section: &mut ConfigSection, report: &mut ConfigReport) -> Clie
         );
     }
     let server_name = server_name.map(|name| name.value);
+
     let ca = take_pem(section, LEADER_CA_CERT, LEADER_CA_CERT_FILE, report);
     let cert = take_pem(section, LEADER_CLIENT_CERT, LEADER_CLIENT_CERT_FILE, report);
     let key = take_pem(section, LEADER_CLIENT_KEY, LEADER_CLIENT_KEY_FILE, report);
+
     let mut tls = ClientTlsSettings {
         server_name,
         ..ClientTlsSettings::default()
@@ -536,7 +563,8 @@ fn take_join_tls(section: &mut ConfigSection, report: &mut ConfigReport) -> Clie
         (None, None) => {}
         (Some(unpaired), None) | (None, Some(unpaired)) => report.add_error(
             &unpaired.origin,
-            "retry_join: leader_client_cert and leader_client_key (or their files) must be set together",
+            "retry_join: leader_client_cert and leader_client_key (or their files) must be set \
+             together",
         ),
     }
     tls
@@ -562,6 +590,7 @@ fn take_pem(
         .take_text(inline_setting, report)
         .filter(|text| !text.value.is_empty());
     let file = section.take_string(file_setting, report);
+
     match (inline, file) {
         (Some(inline), None) => {
             let bytes = Zeroizing::new(inline.value.as_bytes().to_vec());

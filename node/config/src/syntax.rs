@@ -1,11 +1,10 @@
 //! Parses HCL and JSON into one tree with source locations.
 //!
-//! In: the text of a file. Out: its entries. An HCL block `listener "tcp" { … }` and the JSON object
-//! `"listener": {"tcp": {…}}` become the same tree, so that everything after this file knows only one language.
+//! An HCL block `listener "tcp" { … }` and the JSON object `"listener": {"tcp": {…}}` become the same tree, so that the rest of the crate is independent of the language.
 //!
 //! Invariants
-//! - Text of any content gives entries or problems, never a panic.
-//! - Texts are wiped on drop, since one of them may be the PIN.
+//! - Any input yields entries or errors, never a panic.
+//! - Strings are zeroized on drop, since one of them may be the PIN.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -14,7 +13,7 @@ use zeroize::Zeroizing;
 
 use super::report::{ConfigReport, SettingOrigin};
 
-/// A file's text and name, for turning positions into places.
+/// A file's name and content, for converting parser positions into origins.
 pub(super) struct ConfigSource<'a> {
     pub(super) file_index: usize,
     pub(super) name: Arc<str>,
@@ -29,14 +28,14 @@ pub(super) struct ConfigEntry {
     pub(super) node: ConfigNode,
 }
 
-/// A value and its place.
+/// A value and its location.
 #[derive(Debug)]
 pub(super) struct ConfigNode {
     pub(super) origin: SettingOrigin,
     pub(super) value: ConfigValue,
 }
 
-/// What a setting may hold.
+/// The value of a setting.
 pub(super) enum ConfigValue {
     Null,
     Bool(bool),
@@ -46,15 +45,15 @@ pub(super) enum ConfigValue {
     Table(Vec<ConfigEntry>),
 }
 
-/// A number, which may turn out to be a secret.
+/// A number, kept as zeroizing text because it may be a secret.
 pub(super) struct ConfigNumber {
-    /// With its leading zeros.
+    /// As written, including leading zeros.
     pub(super) literal: Zeroizing<String>,
     /// In HCL, `010` and `1e1` are `10`.
     pub(super) normalized: Zeroizing<String>,
 }
 
-/// Says the kind only: a text may be secret.
+/// Prints only the type, because the value may be secret.
 impl std::fmt::Debug for ConfigValue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.type_name())
@@ -62,7 +61,7 @@ impl std::fmt::Debug for ConfigValue {
 }
 
 impl ConfigValue {
-    /// For messages: what it is.
+    /// The value's type, for messages.
     pub(super) fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null",
@@ -86,7 +85,7 @@ impl ConfigSource<'_> {
     }
 }
 
-/// The entries of a file; none if it has a syntax error, which is reported.
+/// Parses a file into entries. On a syntax error, reports it and returns no entries.
 pub(super) fn parse(source: &ConfigSource<'_>, report: &mut ConfigReport) -> Vec<ConfigEntry> {
     match hcl::parse(source.text, HclDialect::Configuration) {
         Ok(document) => {
@@ -135,7 +134,11 @@ impl HclTreeConverter<'_, '_> {
             hcl::HclValue::Null => ConfigValue::Null,
             hcl::HclValue::Bool(value) => ConfigValue::Bool(value),
             hcl::HclValue::Number(literal) => {
-                let normalized = normalize_number(&literal).filter(|_| !self.is_json);
+                let normalized = if self.is_json {
+                    None
+                } else {
+                    normalize_number(&literal)
+                };
                 ConfigValue::Number(ConfigNumber {
                     normalized: normalized.map_or_else(|| literal.clone(), Zeroizing::new),
                     literal,
@@ -157,7 +160,7 @@ impl HclTreeConverter<'_, '_> {
         ConfigNode { origin, value }
     }
 
-    /// Nothing is interpolated, as in Vault. A placeholder that a deployment tool has left in a PIN would cost an attempt.
+    /// Resolves `$${` and `%%{`. As in Vault, nothing is interpolated. A placeholder that a deployment tool left in a PIN is an error, because it would cost a login attempt.
     fn unescape_text(
         &mut self,
         name: &str,
@@ -169,12 +172,14 @@ impl HclTreeConverter<'_, '_> {
             .split_once("${")
             .is_some_and(|(_, rest)| rest.contains('}'));
         if name == "pin" && has_placeholder && is_closed && !text.starts_with("string://") {
-            let message = "pin: ${…} is not expanded; write env://NAME for a variable, or string://PIN if this is the PIN";
+            let message = "pin: ${…} is not expanded; write env://NAME for a variable, or \
+                string://PIN if this is the PIN";
             self.report.add_error(origin, message);
         } else if has_placeholder && name != "pin" {
             let message = format!("{name}: ${{…}} is not expanded, and is taken as written");
             self.report.add_warning(origin, message);
         }
+
         let escapes = [("$${", "${"), ("%%{", "%{")];
         escapes.into_iter().fold(text, |text, (escape, unescaped)| {
             if text.contains(escape) {
@@ -186,7 +191,7 @@ impl HclTreeConverter<'_, '_> {
     }
 }
 
-/// A decimal number without leading zeros and exponent; `None` for anything else, such as `0x1087`.
+/// Rewrites a decimal number without leading zeros or an exponent. Returns `None` for anything else, such as `0x1087`.
 fn normalize_number(literal: &str) -> Option<String> {
     if let Some(digits) = literal.strip_prefix('-') {
         return normalize_number(digits).map(|number| format!("-{number}"));
@@ -200,7 +205,7 @@ fn normalize_number(literal: &str) -> Option<String> {
         .map(|value| value.to_string())
 }
 
-/// Of a key that an object (`name = {…}`) has twice, the last value counts.
+/// Keeps only the last value of each key that is repeated in an object (`name = {…}`).
 fn last_of_each_key(mut entries: Vec<hcl::HclEntry>) -> Vec<hcl::HclEntry> {
     let mut seen = HashSet::new();
     entries.reverse();

@@ -1,4 +1,4 @@
-//! `telemetry`, at the top and in a listener.
+//! Parses the `telemetry` stanza, at the top level and in a listener.
 
 use std::time::Duration;
 
@@ -36,14 +36,14 @@ settings! {
     DISALLOW_METRICS: bool = Setting::new("disallow_metrics", false);
 }
 
-/// `telemetry` at the top.
+/// The top-level `telemetry` stanza.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TelemetryConfig {
-    /// Whether `sys/metrics` speaks Prometheus's format: a retention time of zero turns it off.
+    /// Whether `sys/metrics` offers the Prometheus format. A retention time of zero disables it.
     pub prometheus_enabled: bool,
-    /// First part of the names that are Vault's.
+    /// Prefix of the Vault-compatible metric names.
     pub metrics_prefix: String,
-    /// Every series carries the machine's name.
+    /// Whether every series has a `host` label.
     pub enable_hostname_label: bool,
     /// The pause between two collections of the usage gauges; `None` disables them.
     pub usage_gauge_period: Option<Duration>,
@@ -63,7 +63,7 @@ impl Default for TelemetryConfig {
     }
 }
 
-/// The one `telemetry` block; without it everything is as Vault's defaults have it.
+/// Parses the top-level `telemetry` stanza. Without one, Vault's defaults apply.
 pub(super) fn parse_stanza(top: &mut ConfigSection, report: &mut ConfigReport) -> TelemetryConfig {
     let mut telemetry = TelemetryConfig::default();
     let mut blocks = top.take_blocks("telemetry", report).into_iter();
@@ -73,9 +73,10 @@ pub(super) fn parse_stanza(top: &mut ConfigSection, report: &mut ConfigReport) -
     for extra in blocks {
         report.add_error(&extra.origin, "telemetry is configured twice");
     }
+
     let mut section = top.subsection("telemetry", block.origin, block.value);
     if let Some(retention) = section.take_duration(PROMETHEUS_RETENTION_TIME, report) {
-        // How long a series outlives its last change: here for as long as the process, so only "not at all" counts.
+        // Series are retained until the process exits, so the only distinction is between zero and any other time.
         telemetry.prometheus_enabled = retention.value > Duration::ZERO;
     }
     if let Some(prefix) = section.take_string(METRICS_PREFIX, report) {
@@ -89,14 +90,17 @@ pub(super) fn parse_stanza(top: &mut ConfigSection, report: &mut ConfigReport) -
             );
         }
     }
+
     telemetry.enable_hostname_label = section.take_flag(ENABLE_HOSTNAME_LABEL, report);
     let origin = section.origin.clone();
     if !section.take_flag(DISABLE_HOSTNAME, report) {
         report.add_warning(
             &origin,
-            "telemetry: disable_hostname = false has no effect: metric names never include the host name; set enable_hostname_label",
+            "telemetry: disable_hostname = false has no effect: metric names never include the \
+             host name; set enable_hostname_label",
         );
     }
+
     take_usage_gauges(&mut section, &mut telemetry, report);
     section.finish(ignored_settings::TELEMETRY, report);
     telemetry
@@ -114,13 +118,14 @@ fn take_usage_gauges(
             None if text.value == "none" => telemetry.usage_gauge_period = None,
             None => report.add_warning(
                 &text.origin,
-                "telemetry: usage_gauge_period must be a duration such as \"10m\", or \"none\"; the default is used",
+                "telemetry: usage_gauge_period must be a duration such as \"10m\", or \"none\"; \
+                 the default is used",
             ),
         }
     }
     if let Some(text) = section.take_string(MAXIMUM_GAUGE_CARDINALITY, report) {
         match parse_number(&text.value).and_then(|number| usize::try_from(number).ok()) {
-            // The default, as in Vault.
+            // As in Vault, zero selects the default.
             Some(0) => {}
             Some(number) => telemetry.maximum_gauge_cardinality = number,
             None => report.add_warning(
@@ -131,7 +136,7 @@ fn take_usage_gauges(
     }
 }
 
-/// `telemetry` in a listener.
+/// Parses the `telemetry` blocks of a listener.
 pub(super) fn take_metrics_access(
     listener: &mut ConfigSection,
     report: &mut ConfigReport,
@@ -146,7 +151,8 @@ pub(super) fn take_metrics_access(
             report.add_error(
                 &section.origin,
                 format!(
-                    "{}: unauthenticated_metrics_access and disallow_metrics are mutually exclusive",
+                    "{}: unauthenticated_metrics_access and disallow_metrics are mutually \
+                     exclusive",
                     section.title
                 ),
             );

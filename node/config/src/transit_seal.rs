@@ -1,10 +1,10 @@
 //! `seal "transit"`: the seal key is encrypted by a key of another cluster's transit engine.
 //!
 //! Invariants
-//! - The token is in no message.
-//! - A token in a file is read again for every request: another program may renew it.
+//! - No message contains the token.
+//! - A token file is reread for every request, because another program may replace the token.
 //!
-//! Source: Vault's seal of that name, whose settings and variables are taken.
+//! Source: the settings and environment variables follow Vault's seal of the same name.
 
 use std::path::{Path, PathBuf};
 
@@ -44,7 +44,7 @@ settings! {
     TLS_SKIP_VERIFY: bool = Setting::new("tls_skip_verify", false).client_env("SKIP_VERIFY");
 }
 
-/// See the module's description.
+/// The settings of `seal "transit"`.
 #[derive(Debug, PartialEq)]
 pub struct TransitSealConfig {
     /// `https://host:port`.
@@ -52,23 +52,23 @@ pub struct TransitSealConfig {
     pub token: TransitSealToken,
     /// Name of the key.
     pub key_name: String,
-    /// Where the engine is mounted, without slashes around it.
+    /// Mount path of the transit engine, without leading or trailing slashes.
     pub mount_path: String,
-    /// Empty: the root namespace.
+    /// Empty for the root namespace.
     pub namespace: String,
     pub tls: ClientTlsSettings,
     /// Whether this node renews the token.
     pub renews_token: bool,
 }
 
-/// What this node shows to the other cluster.
+/// The token that this node presents to the transit server.
 #[derive(PartialEq)]
 pub enum TransitSealToken {
     Inline(Zeroizing<String>),
     File(PathBuf),
 }
 
-/// Leaves the token out.
+/// Omits the token.
 impl std::fmt::Debug for TransitSealToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -83,7 +83,7 @@ impl TransitSealToken {
         Self::Inline(Zeroizing::new(encoding::trimmed(text).to_owned()))
     }
 
-    /// The token as of now.
+    /// Returns the current token, rereading its file if it has one.
     pub fn read(&self) -> Result<Zeroizing<String>, String> {
         match self {
             Self::Inline(token) => Ok(token.clone()),
@@ -104,6 +104,7 @@ pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<TransitSe
     let key_name = reader.take_required(KEY_NAME);
     let mount_path = reader.take_required(MOUNT_PATH);
     let disable_renewal = reader.take_flag(DISABLE_RENEWAL);
+
     let address = reader.take_required(ADDRESS);
     let is_url = |text: &str| {
         let rest = text
@@ -119,6 +120,7 @@ pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<TransitSe
     }
     let token = take_token(&mut reader);
     let namespace = reader.take_string(NAMESPACE);
+
     let mut file = |setting: Setting| {
         let path = reader.take_string(setting)?;
         Some(WithOrigin::new(
@@ -127,9 +129,10 @@ pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<TransitSe
         ))
     };
     let ca = file(TLS_CA_CERT);
-    let client = (file(TLS_CLIENT_CERT), file(TLS_CLIENT_KEY));
+    let client_cert = file(TLS_CLIENT_CERT);
+    let client_key = file(TLS_CLIENT_KEY);
     let origin = reader.section.origin.clone();
-    let client = match client {
+    let client_identity = match (client_cert, client_key) {
         (Some(cert), Some(key)) => Some((cert.value, key.value)),
         (None, None) => None,
         (Some(unpaired), None) | (None, Some(unpaired)) => {
@@ -140,7 +143,7 @@ pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<TransitSe
     };
     let tls = ClientTlsSettings {
         ca: ca.map(|ca| ca.value),
-        client_identity: client,
+        client_identity,
         server_name: reader.take_string(TLS_SERVER_NAME).map(|name| name.value),
         skip_verify: reader.take_flag(TLS_SKIP_VERIFY),
         ..ClientTlsSettings::default()
@@ -151,12 +154,17 @@ pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<TransitSe
     if tls.skip_verify {
         reader.add_warning(
             &origin,
-            "tls_skip_verify: an attacker between this node and the transit server can obtain the seal key",
+            "tls_skip_verify: an attacker between this node and the transit server can obtain the \
+             seal key",
         );
     }
+
     let failed = reader.report.errors.len() > initial_error_count;
     reader.section.finish(&[], reader.report);
-    let seal = TransitSealConfig {
+    if failed {
+        return None;
+    }
+    Some(TransitSealConfig {
         address: address?.value.trim_end_matches('/').to_owned(),
         token: token?,
         key_name: key_name?.value,
@@ -164,11 +172,10 @@ pub(super) fn parse_stanza(mut reader: SealStanzaReader<'_>) -> Option<TransitSe
         namespace: namespace.map_or_else(String::new, |name| name.value),
         tls,
         renews_token: !disable_renewal,
-    };
-    (!failed).then_some(seal)
+    })
 }
 
-/// The token itself, or where it is.
+/// Takes the token, given inline or as `file://PATH` or `env://NAME`.
 fn take_token(reader: &mut SealStanzaReader<'_>) -> Option<TransitSealToken> {
     let Some(configured) = reader.take_secret(TOKEN) else {
         let origin = reader.section.origin.clone();
@@ -178,14 +185,16 @@ fn take_token(reader: &mut SealStanzaReader<'_>) -> Option<TransitSealToken> {
         );
         return None;
     };
+
     if let Some(path) = configured.value.strip_prefix("file://") {
         let token = TransitSealToken::File(Path::new(path).to_owned());
         if let Err(reason) = token.read() {
-            // Whatever writes it may start later.
+            // Only a warning, because the program that writes the file may start later.
             reader.add_warning(&configured.origin, reason);
         }
         return Some(token);
     }
+
     let Some(name) = configured.value.strip_prefix("env://") else {
         return Some(TransitSealToken::inline(&configured.value));
     };

@@ -1,4 +1,4 @@
-//! `listener "unix"`: the socket's path, mode and owner. Its settings for requests are those of `listener "tcp"`.
+//! `listener "unix"`: the socket's path, mode and owner. Its HTTP settings are those of `listener "tcp"`.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -31,16 +31,16 @@ const MAX_SOCKET_PATH_BYTES: usize = 107;
 #[derive(Clone, Debug)]
 pub struct UnixListenerConfig {
     pub socket: SocketFile,
-    /// Limits and rules for requests. It has no TLS, and its addresses are [`UnixListenerConfig::CLIENT_IP`].
+    /// The HTTP settings. They have no TLS, and their addresses are [`UnixListenerConfig::CLIENT_IP`].
     pub http: ListenerConfig,
 }
 
 impl UnixListenerConfig {
-    /// The address that its clients are recorded with. Not a loopback address: what is bound to one must not work here.
+    /// The address that clients of a Unix socket are recorded with. It is not a loopback address, so that credentials bound to loopback do not work here.
     pub const CLIENT_IP: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 }
 
-/// Where a Unix socket is, and who may connect to it.
+/// The path, permissions and owner of a Unix socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SocketFile {
     pub path: PathBuf,
@@ -65,11 +65,13 @@ pub(super) fn take_socket_file(
             Ok(PathBuf::from(path))
         }
     });
+
     let mode = take_parsed(section, SOCKET_MODE, report, |mode| {
         let mode = u32::from_str_radix(mode, 8).ok();
         mode.filter(|mode| *mode <= 0o777)
             .ok_or_else(|| "must be permissions in octal, such as \"660\"".to_owned())
     });
+
     SocketFile {
         path: path.unwrap_or_else(|| ADDRESS.default.into()),
         mode,
@@ -98,7 +100,7 @@ fn take_parsed<T>(
     parse(&text.value).map_err(report_error).ok()
 }
 
-/// A numeric ID, or that of `name` in a file with lines of `name:password:ID:…`.
+/// Parses a numeric ID, or looks up `name` in a file with lines of the form `name:password:ID:…`.
 fn resolve_id(name: &str, file: &str) -> Result<u32, String> {
     if let Ok(id) = name.parse() {
         return Ok(id);

@@ -1,16 +1,16 @@
-//! Scalars as Vault accepts them: booleans and numbers also in quotes, durations as `30s`, `1h30m`, `1d` or seconds.
+//! Parses scalars as Vault accepts them: numbers with or without quotes, and durations as `30s`, `1h30m`, `1d` or seconds.
 
 use std::time::Duration;
 
-/// Longest duration taken: a hundred years. Keeps sums with it in range.
+/// About a hundred years. The limit keeps sums of durations from overflowing.
 const MAX_DURATION: Duration = Duration::from_secs(100 * 366 * 86_400);
 
-/// A duration, as the API takes it. Absurdly long ones are refused.
+/// Parses a duration in the API's syntax. Rejects durations above about a hundred years.
 pub fn parse_duration(text: &str) -> Option<Duration> {
     strongroom_kit::duration::parse_exact(text).filter(|duration| *duration <= MAX_DURATION)
 }
 
-/// Bytes from hex, with or without `0x`; at least one.
+/// Parses at least one byte of hexadecimal, with or without `0x`.
 pub(super) fn parse_hex(text: &str) -> Option<Vec<u8>> {
     let digits = text
         .strip_prefix("0x")
@@ -19,7 +19,7 @@ pub(super) fn parse_hex(text: &str) -> Option<Vec<u8>> {
     hex::decode(digits).ok().filter(|bytes| !bytes.is_empty())
 }
 
-/// An unsigned number, decimal or `0x…`.
+/// Parses an unsigned number, in decimal or as `0x…`.
 pub(super) fn parse_number(text: &str) -> Option<u64> {
     let text = text.trim();
     match text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")) {
@@ -28,7 +28,7 @@ pub(super) fn parse_number(text: &str) -> Option<u64> {
     }
 }
 
-/// As [`parse_number`], with an optional minus sign.
+/// Like [`parse_number`], with an optional minus sign.
 pub(super) fn parse_signed(text: &str) -> Option<i64> {
     match text.trim().strip_prefix('-') {
         Some(digits) => 0_i64.checked_sub_unsigned(parse_number(digits)?),
@@ -36,7 +36,7 @@ pub(super) fn parse_signed(text: &str) -> Option<i64> {
     }
 }
 
-/// The candidate that `word` was probably meant to be.
+/// Returns the candidate that `word` is most likely a misspelling of.
 pub(super) fn closest_match<'a>(word: &str, candidates: &[&'a str]) -> Option<&'a str> {
     let word = word.to_ascii_lowercase().replace('-', "_");
     let max_distance = word.chars().count().div_ceil(3).min(3);
@@ -48,7 +48,7 @@ pub(super) fn closest_match<'a>(word: &str, candidates: &[&'a str]) -> Option<&'
         .map(|(_, candidate)| candidate)
 }
 
-/// Levenshtein's distance.
+/// The Levenshtein distance.
 fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();

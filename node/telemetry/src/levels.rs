@@ -1,11 +1,11 @@
-//! Log levels of the server's parts, which operators can change at run time (`sys/loggers`).
+//! Per-logger log levels, which operators can change at run time (`sys/loggers`).
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tracing::Level;
 use tracing_subscriber::{EnvFilter, reload};
 
-/// Crates that have levels of their own; the first stands for all others of ours.
+/// Loggers that have their own level. The first covers all other Strongroom crates.
 const LOGGERS: [&str; 4] = [
     "strongroom",
     "strongroom_api",
@@ -13,14 +13,14 @@ const LOGGERS: [&str; 4] = [
     "strongroom_seal",
 ];
 
-/// `None` until the log is started.
+/// `None` until logging is initialized.
 static LEVELS: Mutex<Option<LogFilterState>> = Mutex::new(None);
 
 struct LogFilterState {
     configured: Level,
-    /// As `LOGGERS`.
+    /// The level of each logger, in the order of [`LOGGERS`].
     current: [Level; LOGGERS.len()],
-    /// Puts another filter in place.
+    /// Replaces the active filter.
     reload_filter: Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send>,
 }
 
@@ -28,29 +28,28 @@ fn lock() -> MutexGuard<'static, Option<LogFilterState>> {
     LEVELS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The filter by which all parts log from `level` on.
+/// A filter that sets all loggers to `level`.
 pub fn filter(level: Level) -> EnvFilter {
     build_filter(level, &[level; LOGGERS.len()])
 }
 
-/// The most that `sys/monitor` may stream: everything of ours, and the warnings of libraries.
+/// The upper bound on what `sys/monitor` may stream: all of Strongroom's events, and warnings and errors from libraries.
 pub(super) fn monitor_filter() -> EnvFilter {
     build_filter(Level::INFO, &[Level::TRACE; LOGGERS.len()])
 }
 
 fn build_filter(configured: Level, current: &[Level; LOGGERS.len()]) -> EnvFilter {
-    // Libraries speak from one level higher, or an info log would be mostly theirs.
+    // Libraries log one level less verbosely, or their output would dominate an info log.
     let library_level = match configured.as_str() {
         "TRACE" => "debug",
         "DEBUG" => "info",
         "ERROR" => "error",
         _ => "warn",
     };
-    // Two libraries overdo it: cryptoki reports every mechanism it has no name for as an error. openraft warns of every missed heartbeat, which
-    // our own transport reports once, and has an error for every change of the membership that another one overtook, which is planned anew,
-    // and for every message that finds it stopped, also at an orderly stop. Why it has stopped is logged all the same.
+    // Two libraries are too noisy. cryptoki logs an error for every mechanism that it has no name for. openraft warns about every missed heartbeat, which the transport already reports once. It also logs an error for every membership change that another one overtook, although the change is planned again, and for every message that arrives after it has stopped, even in a graceful shutdown. The reason why it stopped is still logged.
     let mut directives = format!(
-        "{library_level},cryptoki::mechanism=off,openraft=error,openraft::raft=off,openraft::core::heartbeat=off,openraft::core::sm::handle=off"
+        "{library_level},cryptoki::mechanism=off,openraft=error,openraft::raft=off,\
+         openraft::core::heartbeat=off,openraft::core::sm::handle=off"
     );
     for (logger, level) in LOGGERS.iter().zip(current) {
         directives.push_str(&format!(",{logger}={level}"));
@@ -61,7 +60,7 @@ fn build_filter(configured: Level, current: &[Level; LOGGERS.len()]) -> EnvFilte
     EnvFilter::new(directives)
 }
 
-/// The log was started with the filter for `configured`, which `handle` can replace.
+/// Enables level changes. `handle` replaces the filter that logging was initialized with, at level `configured`.
 pub fn register_reload_handle<S: 'static>(configured: Level, handle: reload::Handle<EnvFilter, S>) {
     *lock() = Some(LogFilterState {
         configured,
@@ -70,14 +69,14 @@ pub fn register_reload_handle<S: 'static>(configured: Level, handle: reload::Han
     });
 }
 
-/// Parts of the server, and the level of each.
+/// The name and current level of each logger.
 pub fn current_levels() -> Vec<(&'static str, Level)> {
     let levels = lock();
     let current = levels.iter().flat_map(|levels| levels.current);
     LOGGERS.into_iter().zip(current).collect()
 }
 
-/// Changes the level of a part, or of all; `None`: as configured.
+/// Sets the level of one logger, or of all if `logger` is `None`. A `level` of `None` restores the configured level.
 pub fn set(logger: Option<&str>, level: Option<Level>) -> Result<(), String> {
     let mut levels = lock();
     let levels = levels.as_mut().ok_or("the log was not started")?;

@@ -1,9 +1,6 @@
 //! Internal: the node's metrics (`sys/metrics`) and its log.
 //!
-//! Events come through the `metrics` facade into the [`registry`]; current values
-//! (indexes, roles, sizes) are passed in as [`GaugeSample`]s. Names are Vault's where Vault has the thing, so that its
-//! dashboards work (`vault.…`, summaries in milliseconds), and ours otherwise (`strongroom.…`, histograms in seconds).
-//! Every duration is recorded in seconds, and converted when it is shown. `docs/reference/metrics.md` lists all metrics.
+//! Events are recorded through the `metrics` facade into the [`registry`]. Current values (indexes, roles, sizes) are passed in as [`GaugeSample`]s. A metric that Vault also has uses Vault's name, so that its dashboards work (`vault.…`, summaries in milliseconds). The others have native names (`strongroom.…`, histograms in seconds). Every duration is recorded in seconds and converted when rendered. `docs/reference/metrics.md` lists all metrics.
 #![allow(missing_docs, reason = "an internal crate")]
 #![cfg_attr(
     test,
@@ -32,7 +29,7 @@ pub use self::{
     render::{MetricNaming, render_json, render_prometheus},
 };
 
-/// Length of an interval, as in go-metrics.
+/// Length of an aggregation interval, as in go-metrics.
 const METRICS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The metrics of the whole process.
@@ -45,13 +42,13 @@ pub struct GaugeSample {
     pub help: &'static str,
 }
 
-/// When this was first asked, which is when the process starts to count. Milliseconds since the Unix epoch.
+/// The time of the first call, in milliseconds since the Unix epoch. [`install`] makes that call, so this is when recording started.
 pub fn process_start_ms() -> u64 {
     static START: LazyLock<u64> = LazyLock::new(clock::now_ms);
     *START
 }
 
-/// Starts counting: before anything that counts, or its counts go nowhere.
+/// Installs the global metrics recorder. Anything recorded before this call is lost.
 pub fn install() {
     process_start_ms();
     if metrics::set_global_recorder(RegistryRecorder(&REGISTRY)).is_err() {
@@ -59,7 +56,7 @@ pub fn install() {
     }
 }
 
-/// Ends intervals for as long as it is polled.
+/// Ends the current aggregation interval periodically. Never returns.
 pub async fn run_interval_timer() {
     let mut ticks = tokio::time::interval(METRICS_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

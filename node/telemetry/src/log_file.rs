@@ -1,10 +1,10 @@
-//! Copies the server's log to a file, and rotates that by age and size.
+//! Copies the server's log to a file, and rotates the file by age and size.
 //!
 //! Invariants
-//! - A file that cannot be written never stops the node: standard error has every line, and the file is tried again.
-//! - No line is split between two files, and only files named like its own rotated ones are deleted.
+//! - An unwritable file never stops the node: every line still goes to standard error, and the file is retried later.
+//! - No line is split across two files, and only files that match the name pattern of rotated logs are deleted.
 //!
-//! Source: Vault's `log_file`, whose file names and mode it has.
+//! Source: the file names and mode follow Vault's `log_file`.
 
 use std::{
     fs::{self, File},
@@ -17,25 +17,25 @@ use std::{
 
 use strongroom_base::clock;
 
-/// In a directory. Vault's, so that what collects its log finds ours.
+/// The file name if `log_file` is a directory. It is Vault's, so that existing log collectors find the file.
 const DEFAULT_FILE_NAME: &str = "vault.log";
-/// After a failure to open or rotate the file.
+/// Delay before retrying after a failure to open or rotate the file.
 const RETRY_DELAY_MS: u64 = 10_000;
-/// Of the time in a rotated file's name: nanoseconds since the Unix epoch.
-const STAMP_DIGITS: usize = 19;
+/// Width of the timestamp in a rotated file's name, which is in nanoseconds since the Unix epoch.
+const TIMESTAMP_DIGITS: usize = 19;
 
 static LOG_FILE: OnceLock<Mutex<LogFile>> = OnceLock::new();
 
 /// `log_file` and `log_rotate_*`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogFileOptions {
-    /// A file or a directory; `None`: no log file.
+    /// A file or a directory. `None` disables the log file.
     pub path: Option<PathBuf>,
-    /// Zero: no limit.
+    /// Age at which the file is rotated. Zero is no limit.
     pub max_age: Duration,
-    /// Zero: no limit.
+    /// Size at which the file is rotated. Zero is no limit.
     pub max_bytes: u64,
-    /// Rotated files to keep. Zero: all; negative: none.
+    /// Number of rotated files to keep. Zero keeps all, and a negative number keeps none.
     pub max_files: i64,
 }
 
@@ -50,20 +50,25 @@ pub fn is_configured() -> bool {
     LOG_FILE.get().is_some()
 }
 
-/// Opens the file now, and logs a failure: at the start, and after another program has rotated it.
+/// Opens the file immediately, and logs any failure. Called at startup, and after another program has rotated the file.
 pub fn reopen() {
     let Some(file) = LOG_FILE.get() else { return };
     let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
-    let (path, opened) = (file.path.clone(), file.reopen(clock::now_ms()));
+    let path = file.path.clone();
+    let opened = file.reopen(clock::now_ms());
     file.is_failing = opened.is_err();
-    // The log line needs the lock.
+    // Release the lock first, because logging takes it.
     drop(file);
     if let Err(error) = opened {
-        tracing::error!(%error, path = %path.display(), "log_file cannot be opened; the log goes to standard error only");
+        tracing::error!(
+            %error,
+            path = %path.display(),
+            "log_file cannot be opened; the log goes to standard error only"
+        );
     }
 }
 
-/// Standard error and the log file. Each `write` is one whole line.
+/// Writes to standard error and the log file. Each `write` must be one whole line.
 pub struct LogOutput;
 
 impl Write for LogOutput {
@@ -72,8 +77,10 @@ impl Write for LogOutput {
             let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
             let written = file.append(line, clock::now_ms());
             let was_failing = std::mem::replace(&mut file.is_failing, written.is_err());
-            if let (Err(error), false) = (written, was_failing) {
-                // Not by `tracing`, which is writing this very line.
+            if let Err(error) = written
+                && !was_failing
+            {
+                // Bypass `tracing`, which is in the middle of writing this line.
                 let path = file.path.display();
                 let _ = writeln!(
                     io::stderr(),
@@ -95,9 +102,9 @@ struct LogFile {
     file: Option<File>,
     size_bytes: u64,
     created_ms: u64,
-    /// Not opened or rotated before this time.
+    /// After a failure, the file is not opened or rotated before this time.
     retry_at_ms: u64,
-    /// The failure has been reported.
+    /// Whether the last attempt failed, so that a persistent failure is reported only once.
     is_failing: bool,
 }
 
@@ -124,7 +131,7 @@ impl LogFile {
         if prepared.is_err() {
             self.retry_at_ms = now_ms.saturating_add(RETRY_DELAY_MS);
         }
-        // Also to a file that could not be rotated.
+        // Keep writing to the current file even if it could not be rotated.
         let Some(file) = &mut self.file else {
             return prepared.and(Err(io::ErrorKind::NotFound.into()));
         };
@@ -133,7 +140,6 @@ impl LogFile {
         prepared
     }
 
-    /// Opens and rotates the file, as far as that is due.
     fn open_or_rotate_if_due(&mut self, now_ms: u64) -> io::Result<()> {
         if now_ms < self.retry_at_ms {
             return Ok(());
@@ -161,10 +167,12 @@ impl LogFile {
             .mode(0o640)
             .open(&self.path)?;
         let metadata = file.metadata()?;
-        // A restart does not make a file younger.
-        let created = metadata.created().ok().filter(|_| metadata.len() > 0);
-        let created = created.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        let created_ms = created.and_then(|time| u64::try_from(time.as_millis()).ok());
+        // Use the creation time of a non-empty file, so that a restart does not reset its age.
+        let created_ms = if metadata.len() > 0 {
+            creation_time_ms(&metadata)
+        } else {
+            None
+        };
         self.created_ms = created_ms.unwrap_or(now_ms);
         self.size_bytes = metadata.len();
         self.file = Some(file);
@@ -174,14 +182,16 @@ impl LogFile {
     fn rotate(&mut self, now_ms: u64) -> io::Result<()> {
         match fs::symlink_metadata(&self.path) {
             Ok(metadata) if metadata.is_file() => {}
-            // Such as /dev/stdout, which must keep its name.
+            // Not a regular file, such as /dev/stdout, so it must not be renamed.
             Ok(_) => {
-                (self.size_bytes, self.created_ms) = (0, now_ms);
+                self.size_bytes = 0;
+                self.created_ms = now_ms;
                 return Ok(());
             }
             // Another program has moved it.
             Err(_) => return self.reopen(now_ms),
         }
+
         let mut timestamps = self.list_rotated_timestamps()?;
         let after_last = timestamps.last().map_or(0, |last| last.saturating_add(1));
         let timestamp = now_ms.saturating_mul(1_000_000).max(after_last);
@@ -189,6 +199,7 @@ impl LogFile {
         timestamps.push(timestamp);
         self.file = None;
         self.reopen(now_ms)?;
+
         let max_retained = match self.options.max_files {
             0 => usize::MAX,
             count => usize::try_from(count).unwrap_or(0),
@@ -197,29 +208,36 @@ impl LogFile {
         expired.try_for_each(|timestamp| fs::remove_file(self.rotated_path(*timestamp)))
     }
 
-    /// `vault.log` becomes `vault-STAMP.log`.
+    /// `vault.log` becomes `vault-TIMESTAMP.log`.
     fn rotated_path(&self, timestamp: u64) -> PathBuf {
         let mut name = self.path.file_stem().unwrap_or_default().to_owned();
-        name.push(format!("-{timestamp:0STAMP_DIGITS$}."));
+        name.push(format!("-{timestamp:0TIMESTAMP_DIGITS$}."));
         name.push(self.path.extension().unwrap_or("log".as_ref()));
         self.path.with_file_name(name)
     }
 
-    /// The stamps of the rotated files, oldest first.
+    /// The timestamps of the rotated files, oldest first.
     fn list_rotated_timestamps(&self) -> io::Result<Vec<u64>> {
         let mut timestamps = Vec::new();
         for entry in fs::read_dir(self.path.with_file_name("."))? {
             let name = entry?.file_name();
             let stem = Path::new(&name).file_stem().and_then(|stem| stem.to_str());
             let timestamp = stem.and_then(|stem| stem.rsplit_once('-')?.1.parse().ok());
-            timestamps.extend(
-                timestamp
-                    .filter(|timestamp| self.rotated_path(*timestamp).file_name() == Some(&name)),
-            );
+            if let Some(timestamp) = timestamp
+                && self.rotated_path(timestamp).file_name() == Some(&name)
+            {
+                timestamps.push(timestamp);
+            }
         }
         timestamps.sort_unstable();
         Ok(timestamps)
     }
+}
+
+/// Milliseconds since the Unix epoch, if the file system records creation times.
+fn creation_time_ms(metadata: &fs::Metadata) -> Option<u64> {
+    let since_epoch = metadata.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
+    u64::try_from(since_epoch.as_millis()).ok()
 }
 
 #[cfg(test)]

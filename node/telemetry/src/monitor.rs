@@ -3,7 +3,7 @@
 //! Invariants
 //! - Logging never waits for a subscriber. One that is too slow loses lines, and is told how many.
 //! - Memory is bounded: [`MAX_SUBSCRIBERS`] buffers of [`BUFFERED_LINES`] lines, whose values are truncated.
-//! - Libraries are heard from `warn` on, whatever is requested: their debug output can contain secrets.
+//! - Libraries are streamed only at `warn` and above, whatever level is requested, because their debug output can contain secrets.
 //! - Without a subscriber the layer enables no event, so it costs nothing.
 
 use std::{
@@ -34,18 +34,18 @@ use tracing_subscriber::{
 use super::levels;
 
 const MAX_SUBSCRIBERS: usize = 16;
-/// For each subscriber; Vault's number.
+/// Buffer size for each subscriber, as in Vault.
 const BUFFERED_LINES: usize = 512;
-/// Characters of a message or of a field's value.
+/// Messages and field values are truncated to this length.
 const MAX_VALUE_CHARS: usize = 4096;
 
 static SUBSCRIBERS: Mutex<Vec<MonitorSubscription>> = Mutex::new(Vec::new());
 /// The most verbose level of all subscribers. It has its own lock, because `tracing` reads it while it holds locks of its own.
 static MAX_SUBSCRIBED_LEVEL: RwLock<LevelFilter> = RwLock::new(LevelFilter::OFF);
-/// Two rebuilds of the callsite cache at once could leave the older level in it.
+/// Serializes rebuilds of the callsite cache. Concurrent rebuilds could leave a stale level in it.
 static CALLSITE_REBUILD_LOCK: Mutex<()> = Mutex::new(());
 
-/// The layer. The node's own log must have a per-layer filter too: a global one would hide events from this layer.
+/// Creates the layer. The node's own log must also use a per-layer filter, because a global one would hide events from this layer.
 pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
     let filter = FilterExt::<S>::and(SubscribedLevelFilter, levels::monitor_filter());
     Layer::<S>::with_filter(MonitorLayer, filter)
@@ -72,6 +72,7 @@ pub fn subscribe(
         });
         Ok(())
     })?;
+
     tokio::spawn(async move {
         stop.run_until_cancelled(sender.closed()).await;
         update_subscribers(|subscribers| {
@@ -91,7 +92,7 @@ fn max_subscribed_level() -> LevelFilter {
         .unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Changes the subscribers, and enables the events that they want.
+/// Updates the subscriber list, and enables the events at the subscribed levels.
 fn update_subscribers<T>(update: impl FnOnce(&mut Vec<MonitorSubscription>) -> T) -> T {
     let mut subscribers = lock_subscribers();
     let outcome = update(&mut subscribers);
@@ -117,7 +118,7 @@ struct MonitorSubscription {
 
 impl MonitorSubscription {
     fn send(&mut self, line: &MonitorLine<'_>) {
-        // After a loss, the notice needs room too.
+        // After dropped lines, the notice about them needs a slot too.
         if self.sender.capacity() <= usize::from(self.dropped_lines > 0) {
             self.dropped_lines += 1;
             return;
@@ -131,13 +132,13 @@ impl MonitorSubscription {
             fields: Map::new(),
         });
         for line in notice.iter().chain([line]) {
-            // There is room, so this fails only if the client has gone.
+            // Capacity was checked, so this fails only if the client has disconnected.
             drop(self.sender.try_send(line.render(self.format).into()));
         }
     }
 }
 
-/// Enables what some subscriber wants.
+/// Enables the events that at least one subscriber has requested.
 struct SubscribedLevelFilter;
 
 impl<S> Filter<S> for SubscribedLevelFilter {
@@ -176,8 +177,9 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for MonitorLayer {
                 fields.0.extend(inherited.clone());
             }
         }
-        // Before the lock is taken: formatting a value may log.
+        // Record before taking the lock, because formatting a value may log.
         event.record(&mut fields);
+
         let LogEventFields(mut fields) = fields;
         let message = fields.remove("message");
         let line = MonitorLine {
@@ -191,6 +193,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for MonitorLayer {
                 .to_owned(),
             fields,
         };
+
         for subscriber in lock_subscribers()
             .iter_mut()
             .filter(|subscriber| line.level <= subscriber.level)
@@ -236,50 +239,50 @@ struct MonitorLine<'a> {
 }
 
 impl MonitorLine<'_> {
-    /// Exactly one line, with its line break.
+    /// Renders exactly one line, including its line break.
     fn render(&self, format: MonitorFormat) -> String {
         let time = i64::try_from(self.time_ms)
             .ok()
-            .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-        let time = time.unwrap_or_default();
+            .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
+            .unwrap_or_default();
         match format {
-            MonitorFormat::Standard => {
-                let (level, message) = (
-                    format!("[{}]", self.level),
-                    self.message.replace(char::is_control, " "),
-                );
-                let mut text = format!("{time:.3} {level:<7} {}: {message}", self.module);
-                for (index, (name, value)) in self.fields.iter().enumerate() {
-                    let separator = if index == 0 { ": " } else { " " };
-                    let needs_no_quotes = |text: &&str| {
-                        !text.is_empty()
-                            && text
-                                .bytes()
-                                .all(|byte| byte.is_ascii_graphic() && byte != b'"')
-                    };
-                    let _ = match value.as_str().filter(needs_no_quotes) {
-                        Some(unquoted) => write!(text, "{separator}{name}={unquoted}"),
-                        None => write!(text, "{separator}{name}={value}"),
-                    };
-                }
-                text + "\n"
-            }
-            MonitorFormat::Json => {
-                let standard_fields = [
-                    ("@level", self.level.as_str().to_ascii_lowercase()),
-                    ("@message", self.message.clone()),
-                    ("@module", self.module.to_owned()),
-                    ("@timestamp", format!("{time:.6}")),
-                ];
-                let standard_fields = standard_fields
-                    .into_iter()
-                    .map(|(name, value)| (name.to_owned(), Value::from(value)));
-                format!(
-                    "{}\n",
-                    Value::Object(standard_fields.chain(self.fields.clone()).collect())
-                )
-            }
+            MonitorFormat::Standard => self.render_standard(time),
+            MonitorFormat::Json => self.render_json(time),
         }
+    }
+
+    fn render_standard(&self, time: jiff::Timestamp) -> String {
+        let level = format!("[{}]", self.level);
+        let message = self.message.replace(char::is_control, " ");
+        let mut text = format!("{time:.3} {level:<7} {}: {message}", self.module);
+        for (index, (name, value)) in self.fields.iter().enumerate() {
+            let separator = if index == 0 { ": " } else { " " };
+            let needs_no_quotes = |text: &&str| {
+                !text.is_empty()
+                    && text
+                        .bytes()
+                        .all(|byte| byte.is_ascii_graphic() && byte != b'"')
+            };
+            let _ = match value.as_str().filter(needs_no_quotes) {
+                Some(unquoted) => write!(text, "{separator}{name}={unquoted}"),
+                None => write!(text, "{separator}{name}={value}"),
+            };
+        }
+        text + "\n"
+    }
+
+    fn render_json(&self, time: jiff::Timestamp) -> String {
+        let standard_fields = [
+            ("@level", self.level.as_str().to_ascii_lowercase()),
+            ("@message", self.message.clone()),
+            ("@module", self.module.to_owned()),
+            ("@timestamp", format!("{time:.6}")),
+        ];
+        let all_fields = standard_fields
+            .into_iter()
+            .map(|(name, value)| (name.to_owned(), Value::from(value)))
+            .chain(self.fields.clone());
+        format!("{}\n", Value::Object(all_fields.collect()))
     }
 }
 

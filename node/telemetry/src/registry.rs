@@ -1,13 +1,10 @@
-//! Where counters, gauges and distributions of the whole process are kept: atomics, found by a map only when they are
-//! registered and when they are shown.
+//! Stores the counters, gauges and histograms of the process as atomics. The maps are used only to register and to read them.
 //!
 //! Invariants
-//! - Recording through a handle takes no lock and no memory.
-//! - A name has at most [`MAX_SERIES_PER_NAME`] series, and one more for all further labels. So labels that name mounts or namespaces cannot crowd
-//!   out other metrics.
-//! - Route timers have a mount's path in their names. There are at most [`MAX_ROUTE_TIMERS`], and one more for each operation. One that has no
-//!   handle is dropped when an interval ends.
-//! - The number of series is bounded by [`MAX_SERIES`]; what comes after is not counted.
+//! - Recording through a handle takes no lock and does not allocate.
+//! - A name has at most [`MAX_SERIES_PER_NAME`] series, plus one overflow series for all further labels, so that labels for mounts or namespaces cannot crowd out other metrics.
+//! - Route timers have a mount's path in their names. There are at most [`MAX_ROUTE_TIMERS`], plus one overflow timer for each operation. A timer without a live handle is dropped at the end of an interval.
+//! - The number of series is bounded by [`MAX_SERIES`]. Further series are not recorded.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,22 +19,22 @@ use metrics::{
 };
 use strongroom_core::{mounts::ROUTE_METRICS, usage::OVERFLOW};
 
-/// Series of one type that are kept: room for all that the code can register.
+/// Maximum number of series of each metric type, enough for all that the code can register.
 const MAX_SERIES: usize = 4096;
 /// Series of one name that keep their own labels.
 const MAX_SERIES_PER_NAME: usize = 256;
 /// Route timers that keep their own names.
 const MAX_ROUTE_TIMERS: usize = 512;
-/// The longest name of such a timer, in bytes.
+/// A route timer with a longer name is recorded in the overflow timer.
 const MAX_ROUTE_NAME_BYTES: usize = 256;
-/// Quarters of a power of two, from 2^-24 (60 ns in seconds) to 2^32.
+/// Four buckets for each power of two, from 2^-24 (60 ns, for a value in seconds) to 2^32.
 const BUCKET_COUNT: usize = 56 * 4;
-/// Of a float: bits above the two highest of its fraction, at 2^-24.
+/// The exponent and the top two mantissa bits of the `f64` 2^-24.
 const FIRST_BUCKET_BITS: u64 = (1023 - 24) << 2;
-/// Ends of intervals that are remembered: a minute, as go-metrics does.
+/// Number of past intervals to retain: one minute, as in go-metrics.
 const RETAINED_INTERVALS: usize = 6;
 
-/// Name and labels of a series; the name is dotted.
+/// The dotted name and the labels of a series.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MetricSeries {
     pub name: String,
@@ -66,10 +63,10 @@ impl MetricSeries {
     }
 }
 
-/// A distribution: counts by size, so that quantiles are known to within a quarter of a power of two.
+/// A histogram with logarithmic buckets, so that quantiles are accurate to a quarter of a power of two.
 struct HistogramBuckets {
     counts: [AtomicU64; BUCKET_COUNT],
-    /// Bits of a float.
+    /// The bits of an `f64`.
     sum: AtomicU64,
 }
 
@@ -82,7 +79,7 @@ impl Default for HistogramBuckets {
     }
 }
 
-/// Bucket `i` holds what is above the bound of `i - 1` and not above its own.
+/// Bucket `i` holds the values above the upper bound of bucket `i - 1`, up to and including its own.
 fn bucket_index(value: f64) -> usize {
     if value.is_nan() || value <= 0.0 {
         return 0;
@@ -109,14 +106,14 @@ impl HistogramFn for HistogramBuckets {
         }
         let total = value * f64::from(times);
         let add = |sum: u64| Some((f64::from_bits(sum) + total).to_bits());
-        // It always succeeds: the function gives a value for every sum.
+        // Cannot fail, because `add` never returns `None`.
         let _ = self
             .sum
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
     }
 }
 
-/// A distribution at one moment, or what came between two.
+/// A histogram at one point in time, or the difference between two such snapshots.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HistogramSnapshot {
     counts: Vec<u64>,
@@ -138,7 +135,7 @@ impl HistogramSnapshot {
         }
     }
 
-    /// What has come since `earlier`.
+    /// The samples recorded since `earlier`.
     pub fn since(&self, earlier: Option<&Self>) -> Self {
         let Some(earlier) = earlier else {
             return self.clone();
@@ -153,7 +150,7 @@ impl HistogramSnapshot {
         }
     }
 
-    /// Both together.
+    /// The samples of both snapshots combined.
     pub(crate) fn merged_with(&self, other: &Self) -> Self {
         if self.counts.is_empty() {
             return other.clone();
@@ -166,13 +163,13 @@ impl HistogramSnapshot {
         }
     }
 
-    /// How many were not above `limit`, which must be a bound: a power of two is.
+    /// The number of samples up to and including `limit`, which must be a bucket bound. Every power of two is one.
     pub(crate) fn count_up_to(&self, limit: f64) -> u64 {
         let included = self.counts.iter().take(bucket_index(limit) + 1);
         included.sum()
     }
 
-    /// The value that `share` of all are not above; `None` without any.
+    /// The upper bound of the bucket that contains the quantile `fraction`, or `None` if there are no samples.
     pub fn quantile(&self, fraction: f64) -> Option<f64> {
         #[expect(
             clippy::cast_precision_loss,
@@ -191,22 +188,23 @@ impl HistogramSnapshot {
         None
     }
 
-    /// Mean and standard deviation; the latter as close as the buckets tell.
+    /// The mean and the standard deviation. The latter is estimated from the bucket bounds.
     pub(crate) fn mean_and_stddev(&self) -> (f64, f64) {
         if self.count == 0 {
             return (0.0, 0.0);
         }
         #[expect(clippy::cast_precision_loss, reason = "counts of samples")]
-        let (total, weight) = (self.count as f64, |count: u64| count as f64);
+        let as_f64 = |count: u64| count as f64;
+        let total = as_f64(self.count);
         let mean = self.sum / total;
         let square =
-            |(i, count): (usize, &u64)| (bucket_upper_bound(i) - mean).powi(2) * weight(*count);
+            |(i, count): (usize, &u64)| (bucket_upper_bound(i) - mean).powi(2) * as_f64(*count);
         let squares: f64 = self.counts.iter().enumerate().map(square).sum();
         (mean, (squares / total).sqrt())
     }
 }
 
-/// Everything counted, at one moment.
+/// The values of all metrics at one point in time.
 #[derive(Clone, Debug, Default)]
 pub struct MetricsSnapshot {
     /// Milliseconds since the Unix epoch.
@@ -216,7 +214,7 @@ pub struct MetricsSnapshot {
     pub distributions: BTreeMap<MetricSeries, HistogramSnapshot>,
 }
 
-/// See the module.
+/// All registered metrics, with their help texts and the snapshots of recent intervals.
 #[derive(Default)]
 pub struct MetricsRegistry {
     counters: Mutex<BTreeMap<MetricSeries, Arc<AtomicU64>>>,
@@ -230,7 +228,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The one that is kept under `key`; `None` when there are too many.
+/// Returns the metric for `key`, registering it if necessary, or `None` if [`MAX_SERIES`] is reached.
 fn get_or_register<T: Default>(
     metrics: &Mutex<BTreeMap<MetricSeries, Arc<T>>>,
     key: &Key,
@@ -240,6 +238,8 @@ fn get_or_register<T: Default>(
     if let Some(existing) = metrics.get(&series) {
         return Some(Arc::clone(existing));
     }
+
+    // If this name already has its maximum number of series, use its overflow series.
     let from_name = metrics.range(MetricSeries::unlabelled(&series.name)..);
     let last_allowed = from_name
         .map(|(existing, _)| existing)
@@ -249,19 +249,20 @@ fn get_or_register<T: Default>(
             OVERFLOW.clone_into(value);
         }
     }
+
     if metrics.len() >= MAX_SERIES && !metrics.contains_key(&series) {
         return None;
     }
     Some(Arc::clone(metrics.entry(series).or_default()))
 }
 
-/// The characters of a name in Prometheus's format: letters, digits and underscores.
+/// Converts a name to the Prometheus character set: letters, digits and underscores.
 pub(super) fn prometheus_chars(name: &str) -> impl Iterator<Item = char> {
     let sanitize = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
     name.chars().map(sanitize)
 }
 
-/// The route timer that is kept under `name`. Names that are equal in Prometheus's format share one, because a duplicate fails a scrape.
+/// Returns the route timer for `name`, registering it if necessary. Names that are equal in the Prometheus format share a timer, because a duplicate would fail the scrape.
 fn get_or_register_route(
     metrics: &mut BTreeMap<MetricSeries, Arc<HistogramBuckets>>,
     name: &str,
@@ -275,6 +276,7 @@ fn get_or_register_route(
             .find(|(candidate, _)| prometheus_chars(&candidate.name).eq(prometheus_chars(name)));
         entry.map(|(series, _)| series.clone())
     };
+
     let series = find_existing(name).unwrap_or_else(|| {
         if name.len() <= MAX_ROUTE_NAME_BYTES && routes().count() < MAX_ROUTE_TIMERS {
             return MetricSeries::unlabelled(name);
@@ -288,7 +290,7 @@ fn get_or_register_route(
 }
 
 impl MetricsRegistry {
-    /// Everything as it is now.
+    /// Reads the current values of all metrics.
     pub fn snapshot(&self, now_ms: u64) -> MetricsSnapshot {
         let value = |atomic: &Arc<AtomicU64>| atomic.load(Ordering::Relaxed);
         let counters = lock(&self.counters);
@@ -298,20 +300,20 @@ impl MetricsRegistry {
             timestamp_ms: now_ms,
             counters: counters
                 .iter()
-                .map(|(s, c)| (s.clone(), value(c)))
+                .map(|(series, counter)| (series.clone(), value(counter)))
                 .collect(),
             gauges: gauges
                 .iter()
-                .map(|(s, g)| (s.clone(), f64::from_bits(value(g))))
+                .map(|(series, gauge)| (series.clone(), f64::from_bits(value(gauge))))
                 .collect(),
             distributions: distributions
                 .iter()
-                .map(|(s, d)| (s.clone(), HistogramSnapshot::from_buckets(d)))
+                .map(|(series, buckets)| (series.clone(), HistogramSnapshot::from_buckets(buckets)))
                 .collect(),
         }
     }
 
-    /// Ends an interval.
+    /// Ends the current interval: drops unused route timers, and adds a snapshot to the history.
     pub(crate) fn end_interval(&self, now_ms: u64) {
         let is_in_use = |series: &MetricSeries, buckets: &mut Arc<HistogramBuckets>| {
             !series.is_route() || Arc::strong_count(buckets) > 1
@@ -319,7 +321,7 @@ impl MetricsRegistry {
         lock(&self.distributions).retain(is_in_use);
         let snapshot = self.snapshot(now_ms);
         let mut history = lock(&self.history);
-        // A new mount at the same path starts at 0.
+        // Remove dropped timers from the history too, because a new mount at the same path starts at zero.
         for earlier in &mut *history {
             let distributions = &mut earlier.distributions;
             distributions.retain(|series, _| snapshot.distributions.contains_key(series));
@@ -330,7 +332,7 @@ impl MetricsRegistry {
         }
     }
 
-    /// Begin and end of the last whole interval.
+    /// The snapshots at the start and the end of the last complete interval.
     pub(crate) fn last_interval(&self) -> Option<(MetricsSnapshot, MetricsSnapshot)> {
         let history = lock(&self.history);
         let end = history.back()?.clone();
@@ -338,12 +340,12 @@ impl MetricsRegistry {
         Some((begin.cloned().unwrap_or_default(), end))
     }
 
-    /// The oldest reading that is remembered.
+    /// The oldest snapshot in the history.
     pub fn oldest_snapshot(&self) -> Option<MetricsSnapshot> {
         lock(&self.history).front().cloned()
     }
 
-    /// What a series is, in words.
+    /// The help text of a metric.
     pub fn help(&self, name: &str) -> Option<String> {
         lock(&self.help).get(name).cloned()
     }
@@ -356,7 +358,7 @@ impl MetricsRegistry {
     }
 }
 
-/// The `metrics` facade's listener on a [`MetricsRegistry`] that lives as long as the process.
+/// Connects the `metrics` facade to a static [`MetricsRegistry`].
 pub(crate) struct RegistryRecorder(pub(crate) &'static MetricsRegistry);
 
 impl Recorder for RegistryRecorder {

@@ -1,4 +1,4 @@
-//! The two forms of `sys/metrics`: Prometheus's text format, and JSON as go-metrics writes it.
+//! Renders `sys/metrics` in the Prometheus text format, or as JSON like go-metrics.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -20,25 +20,25 @@ const CLUSTER_LABELLED_METRICS: &[&str] = &[
     "vault.secret.lease.creation",
     "vault.token.creation",
 ];
-/// The one [`GaugeSample`] that is a counter although its name does not end in `_total`.
+/// The only [`GaugeSample`] that is a counter although its name does not end in `_total`.
 const ENCRYPTIONS_METRIC: &str = "vault.barrier.estimated_encryptions";
-/// The one summary that is no time.
+/// The only summary that is not a duration.
 const BATCH_SIZE_METRIC: &str = "vault.raft.fsm.applyBatchNum";
 const ROUTE_HELP: &str = "Time to handle and commit a request to this mount, in milliseconds";
-/// Powers of two that times are counted up to: 8 µs to 64 s.
+/// Exponents of the powers of two that are exported as bucket bounds for durations: 8 µs to 64 s.
 const DURATION_BUCKET_EXPONENTS: std::ops::RangeInclusive<i32> = -17..=6;
-/// The same for everything else.
+/// Exponents of the exported bucket bounds for all other histograms.
 const COUNT_BUCKET_EXPONENTS: std::ops::RangeInclusive<i32> = 0..=16;
 const QUANTILES: [(&str, f64); 3] = [("0.5", 0.5), ("0.9", 0.9), ("0.99", 0.99)];
 
-/// How names begin and what is beside them: the `telemetry` stanza.
+/// The prefix and the common labels of exported metrics, from the `telemetry` stanza.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetricNaming {
-    /// Stands for `vault`.
+    /// Replaces the prefix `vault`.
     pub prefix: String,
-    /// Label `host` of everything, if wanted.
+    /// Value of the `host` label on every series, if enabled.
     pub host: Option<String>,
-    /// Label `cluster`; empty while the node is sealed.
+    /// Value of the `cluster` label. Empty while the node is sealed.
     pub cluster: String,
 }
 
@@ -60,12 +60,12 @@ impl MetricNaming {
     }
 }
 
-/// Whether a distribution is one of Vault's.
+/// Vault-compatible distributions are exported as summaries, and native ones as histograms.
 fn is_summary(series: &MetricSeries) -> bool {
     series.name.starts_with("vault.")
 }
 
-/// The factor from what is recorded to what is shown: Vault's times are milliseconds.
+/// The factor from recorded to exported values. Durations are recorded in seconds, and Vault's are exported in milliseconds.
 fn unit_scale(series: &MetricSeries) -> f64 {
     if is_summary(series) && series.name != BATCH_SIZE_METRIC {
         1000.0
@@ -74,7 +74,7 @@ fn unit_scale(series: &MetricSeries) -> f64 {
     }
 }
 
-/// One family in Prometheus's format: its lines, under one heading.
+/// The sample lines of one Prometheus metric family, which share a `HELP` and `TYPE` header.
 struct MetricFamily {
     kind: &'static str,
     help: String,
@@ -87,7 +87,7 @@ struct PrometheusPage<'a> {
 }
 
 impl PrometheusPage<'_> {
-    /// Adds a line for `series`; `suffix` stands behind its name, `extra` is one more label.
+    /// Adds a sample line for `series`, with `suffix` appended to its name and `extra_label` to its labels.
     fn add_sample(
         &mut self,
         kind: &'static str,
@@ -99,6 +99,7 @@ impl PrometheusPage<'_> {
     ) {
         let series = self.naming.apply(series);
         let name = prometheus_name(&series.name);
+
         let mut labels = String::new();
         let series_labels = series.labels.iter().map(|(k, v)| (k.as_str(), v.as_str()));
         for (key, text) in series_labels.chain(extra_label) {
@@ -116,6 +117,7 @@ impl PrometheusPage<'_> {
         } else {
             format!("{{{labels}}}")
         };
+
         let family = self
             .families
             .entry(name.clone())
@@ -167,12 +169,12 @@ fn format_value(value: f64) -> String {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "shown to people")]
+#[expect(clippy::cast_precision_loss, reason = "only for display")]
 fn count_as_f64(count: u64) -> f64 {
     count as f64
 }
 
-/// Everything in Prometheus's text format, version 0.0.4.
+/// Renders all metrics in the Prometheus text format, version 0.0.4.
 pub fn render_prometheus(gauges: &[GaugeSample], naming: &MetricNaming, now_ms: u64) -> String {
     let snapshot = REGISTRY.snapshot(now_ms);
     let oldest = REGISTRY.oldest_snapshot().unwrap_or_default();
@@ -192,15 +194,14 @@ fn prometheus_page(
     oldest: &MetricsSnapshot,
     help: impl Fn(&str) -> String,
 ) -> String {
-    let (snapshot, oldest) = (
-        aliases::with_aliases(snapshot),
-        aliases::with_aliases(oldest),
-    );
+    let snapshot = aliases::with_aliases(snapshot);
+    let oldest = aliases::with_aliases(oldest);
     let help = |name: &str| aliases::alias_help(name).map_or_else(|| help(name), str::to_owned);
     let mut page = PrometheusPage {
         naming,
         families: BTreeMap::new(),
     };
+
     for gauge in gauges {
         let kind =
             if gauge.series.name.ends_with("_total") || gauge.series.name == ENCRYPTIONS_METRIC {
@@ -213,10 +214,12 @@ fn prometheus_page(
     for (series, value) in &snapshot.gauges {
         page.add_sample("gauge", &help(&series.name), series, "", None, *value);
     }
+
     for (series, count) in &snapshot.counters {
         let text = help(&series.name);
         page.add_sample("counter", &text, series, "", None, count_as_f64(*count));
     }
+
     for (series, cumulative) in &snapshot.distributions {
         let text = help(&series.name);
         if is_summary(series) {
@@ -254,13 +257,14 @@ fn add_histogram(
             bucket_count,
         );
     }
+
     let count = count_as_f64(distribution.count);
     page.add_sample(kind, help, series, "_bucket", Some(("le", "+Inf")), count);
     page.add_sample(kind, help, series, "_sum", None, distribution.sum);
     page.add_sample(kind, help, series, "_count", None, count);
 }
 
-/// As go-metrics shows it: quantiles of the last minute, sum and count of all.
+/// As in go-metrics, the quantiles cover the last minute, while the sum and the count are cumulative.
 fn add_summary(
     page: &mut PrometheusPage<'_>,
     help: &str,
@@ -268,7 +272,8 @@ fn add_summary(
     cumulative: &HistogramSnapshot,
     recent: &HistogramSnapshot,
 ) {
-    let (kind, scale) = ("summary", unit_scale(series));
+    let kind = "summary";
+    let scale = unit_scale(series);
     for (label, fraction) in QUANTILES {
         let value = recent
             .quantile(fraction)
@@ -286,10 +291,10 @@ fn add_summary(
     );
 }
 
-/// The last whole interval as go-metrics' JSON.
+/// Renders the last complete interval in the JSON format of go-metrics.
 pub fn render_json(gauges: &[GaugeSample], naming: &MetricNaming, now_ms: u64) -> Value {
     let (begin, end) = REGISTRY.last_interval().unwrap_or_else(|| {
-        // The first interval has not ended: what there is since the start.
+        // The first interval has not ended yet, so report everything since startup.
         (MetricsSnapshot::default(), REGISTRY.snapshot(now_ms))
     });
     json_page(gauges, naming, &begin, &end)
@@ -301,7 +306,8 @@ fn json_page(
     begin: &MetricsSnapshot,
     end: &MetricsSnapshot,
 ) -> Value {
-    let (begin, end) = (aliases::with_aliases(begin), aliases::with_aliases(end));
+    let begin = aliases::with_aliases(begin);
+    let end = aliases::with_aliases(end);
     let labels = |series: &MetricSeries| -> Value {
         let pairs = series.labels.iter();
         pairs
@@ -309,6 +315,7 @@ fn json_page(
             .collect::<serde_json::Map<_, _>>()
             .into()
     };
+
     let sampled_gauges = gauges.iter().map(|gauge| (&gauge.series, gauge.value));
     let registered_gauges = end.gauges.iter().map(|(series, value)| (series, *value));
     let all_gauges: Vec<Value> = sampled_gauges
@@ -318,6 +325,7 @@ fn json_page(
             json!({ "Name": series.name, "Value": value, "Labels": labels(&series) })
         })
         .collect();
+
     let seconds =
         count_as_f64(end.timestamp_ms.saturating_sub(begin.timestamp_ms)).max(1.0) / 1000.0;
     let deltas = end.counters.iter().map(|(series, count)| {
@@ -335,6 +343,7 @@ fn json_page(
             })
         })
         .collect();
+
     let deltas = end.distributions.iter().map(|(series, cumulative)| {
         let delta = cumulative.since(begin.distributions.get(series));
         (series.clone(), delta, unit_scale(series))
@@ -352,6 +361,7 @@ fn json_page(
             })
         })
         .collect();
+
     json!({
         "Timestamp": format_go_timestamp(begin.timestamp_ms),
         "Gauges": all_gauges,
@@ -361,7 +371,7 @@ fn json_page(
     })
 }
 
-/// As Go prints a time: `2026-11-25 13:01:10 +0000 UTC`.
+/// Formats a time as Go does: `2026-11-25 13:01:10 +0000 UTC`.
 fn format_go_timestamp(ms: u64) -> String {
     let text = strongroom_base::clock::rfc3339(ms / 1000 * 1000);
     let (date, time) = text.split_once('T').unwrap_or((&text, ""));

@@ -1,7 +1,6 @@
 //! Lists the running EC2 instances that have a tag.
 //!
-//! The key comes from the setting, else from the machine's [`AwsCredentials`]. The region comes from the setting, `AWS_REGION`, the
-//! instance's metadata or `AWS_DEFAULT_REGION`.
+//! Credentials come from the setting, or else from the host's [`AwsCredentials`]. The region comes from the setting, `AWS_REGION`, the instance metadata or `AWS_DEFAULT_REGION`.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -20,7 +19,7 @@ use super::{AutoJoinArguments, MAX_RESPONSE_BYTES};
 pub struct Ec2Discovery {
     tag_key: String,
     tag_value: String,
-    /// The element of an instance that holds the address.
+    /// The XML element of an instance that contains the address.
     address_element: &'static str,
     region: Option<String>,
     endpoint: Option<String>,
@@ -79,6 +78,7 @@ impl Ec2Discovery {
                 .await
                 .map_err(|error| error.to_string())?,
         };
+
         let signer = credentials.signer(&region, "ec2");
         let url = self.endpoint.as_ref().unwrap_or(&default_endpoint);
         let response = signer
@@ -89,9 +89,11 @@ impl Ec2Discovery {
                 MAX_RESPONSE_BYTES,
             )
             .await?;
+
         if !response.is_success() {
             return Err(format!(
-                "EC2 returned {}; check that the credentials are valid and allow ec2:DescribeInstances",
+                "EC2 returned {}; check that the credentials are valid and allow \
+                 ec2:DescribeInstances",
                 response.status
             ));
         }
@@ -99,7 +101,7 @@ impl Ec2Discovery {
             .ok_or_else(|| "the response is not a list of instances".to_owned())
     }
 
-    /// Without `MaxResults` the answer has one page.
+    /// Omits `MaxResults`, so that the response is not paginated.
     fn request_body(&self) -> String {
         Serializer::new(String::new())
             .append_pair("Action", "DescribeInstances")
@@ -112,7 +114,7 @@ impl Ec2Discovery {
     }
 }
 
-/// `field` of every instance that has it.
+/// Collects `address_element` of every instance that has one.
 fn parse_addresses(body: &[u8], address_element: &str) -> Option<BTreeSet<IpAddr>> {
     let body = str::from_utf8(body).ok().filter(|xml| is_shallow(xml))?;
     let document = Document::parse(body).ok()?;
@@ -131,6 +133,9 @@ fn parse_addresses(body: &[u8], address_element: &str) -> Option<BTreeSet<IpAddr
             .filter(|node| node.tag_name().name() == name)
             .collect();
     }
+    if root.tag_name().name() != "DescribeInstancesResponse" {
+        return None;
+    }
     let addresses = nodes.iter().filter_map(|node| node.text()?.parse().ok());
-    (root.tag_name().name() == "DescribeInstancesResponse").then(|| addresses.collect())
+    Some(addresses.collect())
 }

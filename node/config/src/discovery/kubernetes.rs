@@ -1,6 +1,6 @@
-//! Lists pods by their labels, as the service account of the pod that this node runs in.
+//! Lists pods by label, using the service account of the pod that this node runs in.
 //!
-//! Pods that are not ready count too: two nodes that are initialized at the same time must hear of each other.
+//! Pods that are not ready are included: two nodes that are initialized at the same time must discover each other.
 
 use std::{collections::BTreeSet, net::IpAddr, path::PathBuf};
 
@@ -43,15 +43,16 @@ impl KubernetesDiscovery {
 
     pub async fn addresses(&self, environment: &Environment) -> Result<BTreeSet<IpAddr>, String> {
         let url = self.list_pods_url(environment).ok_or(
-            "KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT do not specify a server; the k8s provider works only inside a pod",
+            "KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT do not specify a server; the k8s \
+             provider works only inside a pod",
         )?;
-        // Read every time: Kubernetes replaces the token.
+        // Reread every time, because Kubernetes rotates the token.
         let token = self.read_service_account_file("token").await?;
         let trust = ServerTrust::from_ca_pem(&self.read_service_account_file("ca.crt").await?);
-        let call = OutboundRequest::get(url.as_str(), &trust)
+        let request = OutboundRequest::get(url.as_str(), &trust)
             .bearer(token.trim())
             .max_response_bytes(MAX_RESPONSE_BYTES);
-        let response = call.send().await.map_err(|error| error.to_string())?;
+        let response = request.send().await.map_err(|error| error.to_string())?;
         if !response.is_success() {
             return Err(format!(
                 "Kubernetes returned {}; check that the service account can list pods in {}",

@@ -1,11 +1,11 @@
 //! `auto_join`: finds the addresses of other nodes in DNS, in Kubernetes, or by the tags of EC2 instances.
 //!
-//! In: `provider=… key=value …`, with the names of HashiCorp's go-discover. Out: IP addresses.
+//! The setting has the form `provider=… key=value …`, with the key names of HashiCorp's go-discover. The result is a set of IP addresses.
 //!
 //! Invariants
-//! - Being found earns no trust: certificate and seal key are checked as for a node that is listed.
-//! - Only the configuration names a provider. `sys/storage/raft/join` needs no token, so it must not direct the machine's credentials.
-//! - No message repeats a value of the setting that may be a key.
+//! - A discovered node gets no extra trust: its certificate and seal key are checked like those of an explicitly listed node.
+//! - Only the configuration can specify a provider. `sys/storage/raft/join` is unauthenticated, so it must not control how the host's credentials are used.
+//! - No message contains a value from the setting that may be a secret.
 
 pub(crate) mod aws;
 mod kubernetes;
@@ -19,21 +19,21 @@ use std::{
 use strongroom_base::environment::Environment;
 use strongroom_kit::Secret;
 
-/// No cluster has more nodes, and each that does not answer costs seconds.
+/// No cluster has more nodes, and each unresponsive address costs seconds.
 const MAX_ADDRESSES: usize = 64;
-/// Largest list of pods or instances, bytes.
+/// Maximum size of a response that lists pods or instances.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Who knows the nodes.
+/// The service that is queried for the addresses of other nodes.
 pub enum AutoJoinProvider {
-    /// Every address of this name.
+    /// Every address that this DNS name resolves to.
     Dns(String),
     Kubernetes(kubernetes::KubernetesDiscovery),
     Aws(aws::Ec2Discovery),
 }
 
-/// Leaves keys out.
+/// Omits the arguments, which may contain credentials.
 impl std::fmt::Debug for AutoJoinProvider {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
@@ -45,10 +45,10 @@ impl std::fmt::Debug for AutoJoinProvider {
 }
 
 impl AutoJoinProvider {
-    /// Parses the setting; nothing is asked yet.
+    /// Parses the setting without querying the provider.
     ///
     /// # Errors
-    /// The first mistake in it.
+    /// The first error in the setting.
     pub fn parse(text: &str) -> Result<Self, String> {
         let mut arguments = AutoJoinArguments::parse(text)?;
         let provider = match arguments.take_required("provider")?.as_str() {
@@ -66,10 +66,10 @@ impl AutoJoinProvider {
         Ok(provider)
     }
 
-    /// The nodes that there are now, this one among them as a rule.
+    /// Queries the current addresses of the nodes, which usually include this node's.
     ///
     /// # Errors
-    /// The provider does not answer, refuses, or names more than [`MAX_ADDRESSES`].
+    /// The provider times out, returns an error, or lists more than [`MAX_ADDRESSES`] addresses.
     pub async fn addresses(&self) -> Result<BTreeSet<IpAddr>, String> {
         let reason = match tokio::time::timeout(DISCOVERY_TIMEOUT, Box::pin(self.query())).await {
             Ok(Ok(discovered)) if discovered.len() <= MAX_ADDRESSES => return Ok(discovered),
@@ -96,7 +96,7 @@ impl AutoJoinProvider {
     }
 }
 
-/// The pairs of the setting that have not been taken yet, and the keys that were asked for.
+/// The key-value pairs that have not been taken yet, and the keys that the provider has looked up.
 #[derive(Default)]
 struct AutoJoinArguments {
     remaining: BTreeMap<String, Secret>,

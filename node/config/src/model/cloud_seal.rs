@@ -1,14 +1,14 @@
-//! The settings of a seal in a cloud's key service.
+//! The settings of a seal that uses a cloud key management service.
 
 use strongroom_base::environment::Environment;
 use strongroom_kit::Secret;
 use strongroom_seal::config::KeyProtectorKind;
 
-/// A seal in a cloud's key service.
+/// A seal that uses a cloud key management service.
 #[derive(Debug, PartialEq)]
 pub struct CloudSealConfig {
     pub key: CloudSealKey,
-    /// Replaces the service's URL. No slash at the end.
+    /// Overrides the service's URL. Has no trailing slash.
     pub endpoint: Option<String>,
     /// The stanza's credentials, as the variables that the credential chains read. `None` hides the process's variable.
     pub variables: Vec<(&'static str, Option<Secret>)>,
@@ -30,7 +30,7 @@ impl CloudSealConfig {
         }
     }
 
-    /// The configured key. Without the endpoint: nodes may reach the service in different ways.
+    /// The key's full name. It excludes the endpoint, because nodes may reach the service through different ones.
     pub fn key_name(&self) -> String {
         match &self.key {
             CloudSealKey::Aws(key) => key.id.clone(),
@@ -65,7 +65,7 @@ pub struct AwsKmsKey {
 /// A key in Google Cloud KMS.
 #[derive(Debug, PartialEq)]
 pub struct GoogleKmsKey {
-    /// ID or number.
+    /// Project ID or number.
     pub project: String,
     /// `locations/L/keyRings/R/cryptoKeys/K`.
     pub path: String,

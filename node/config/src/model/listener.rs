@@ -8,97 +8,93 @@ use strongroom_core::{ForwardedFor, MetricsAccess, UnauthenticatedShareAccess};
 /// One `listener "tcp"`.
 #[derive(Clone, Debug)]
 pub struct ListenerConfig {
-    /// Where clients connect.
+    /// The address to listen on for clients.
     pub address: SocketAddr,
-    /// Where other nodes connect; one port above `address` unless set.
+    /// The address to listen on for other nodes. Defaults to `address` with the next port.
     pub cluster_address: SocketAddr,
-    /// `None`: plain HTTP, asked for by `tls_disable`.
+    /// `None` with `tls_disable`.
     pub tls: Option<ListenerTls>,
-    /// Largest request body, bytes; `None` is unlimited.
+    /// Maximum size of a request body, in bytes. `None` is unlimited.
     pub max_request_size: Option<usize>,
-    /// What a request body may hold.
+    /// Limits on the structure of a JSON request body.
     pub json_limits: strongroom_core::JsonLimits,
-    /// Longest a request may take.
+    /// Request timeout.
     pub max_request_duration: Duration,
     /// The `http_*_timeout` settings.
     pub timeouts: HttpTimeouts,
-    /// Who may read `sys/metrics` here.
+    /// Access control for `sys/metrics` on this listener.
     pub metrics_access: MetricsAccess,
     /// `disable_replication_status_endpoints`.
     pub hides_replication_status: bool,
-    /// What recovery shares can do here without a token.
+    /// The operations for which this listener accepts recovery shares without a token.
     pub unauthenticated_recovery: UnauthenticatedShareAccess,
-    /// Whose `X-Forwarded-For` is believed.
+    /// Which load balancers are trusted to set `X-Forwarded-For`.
     pub forwarded_for: ForwardedFor,
-    /// Whose PROXY protocol is believed; `None`: nobody speaks it here.
+    /// Which sources are trusted to send a PROXY header. `None` disables the protocol.
     pub proxy_protocol: Option<ProxyProtocolPolicy>,
 }
 
 /// How long a listener waits for a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HttpTimeouts {
-    /// For a request's headers.
+    /// Timeout for reading a request's headers.
     pub read_header: Duration,
-    /// For the next request, or for the client to read more of a response.
+    /// Timeout for the next request, or for the client to read more of a response.
     pub idle: Duration,
-    /// From a request's headers to the end of its body.
+    /// Maximum time from a request's headers to the end of its body.
     pub read: Option<Duration>,
-    /// From a request's headers to its response.
+    /// Maximum time from a request's headers to its response.
     pub write: Option<Duration>,
 }
 
-/// Load balancers that say at the start of a connection for whom they make it.
+/// Which sources are trusted to report the client's address in a PROXY header at the start of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProxyProtocolPolicy {
-    /// Everybody: `use_always`.
+    /// `use_always`: every source is trusted.
     UseAlways,
-    /// Those at these addresses: `allow_authorized`, and with `only` `deny_unauthorized`.
+    /// `allow_authorized` or `deny_unauthorized`: only these addresses are trusted.
     Authorized {
         addresses: Vec<IpNet>,
-        /// Nobody else may connect.
+        /// Reject connections from all other addresses.
         deny_unauthorized: bool,
     },
 }
 
-/// TLS of one listener. The files were readable and parsed when they were checked.
+/// The TLS settings of a listener. The files were readable and valid when the configuration was loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenerTls {
-    /// PEM, the node's own certificate first.
+    /// PEM certificate chain, starting with the node's own certificate.
     pub cert_file: PathBuf,
-    /// PEM, unencrypted.
+    /// Unencrypted PEM private key.
     pub key_file: PathBuf,
-    /// Oldest version taken.
     pub min_version: TlsVersion,
-    /// Newest version offered; not older than the oldest.
+    /// At least `min_version`.
     pub max_version: TlsVersion,
-    /// Whether clients are asked for a certificate.
     pub client_auth: TlsClientAuth,
 }
 
 /// A TLS version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TlsVersion {
-    /// 1.2.
     Tls12,
-    /// 1.3.
     Tls13,
 }
 
-/// What a listener wants of clients.
+/// How a listener handles client certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TlsClientAuth {
-    /// Nothing.
+    /// No certificate is requested.
     Off,
-    /// A certificate, if they have one. It is taken as it is: who uses it looks at it.
+    /// A certificate is optional and not verified in the handshake. The code that uses it must verify it.
     Requested,
-    /// A certificate is checked against the CA if there is one.
+    /// A certificate is optional, but is verified against the CA if presented.
     VerifiedIfGiven {
-        /// PEM.
+        /// PEM file with the trusted CA certificates.
         ca_file: PathBuf,
     },
-    /// No certificate, no connection.
+    /// Connections without a valid certificate are rejected.
     Required {
-        /// PEM.
+        /// PEM file with the trusted CA certificates.
         ca_file: PathBuf,
     },
 }

@@ -1,22 +1,21 @@
-//! The settings of the log.
+//! Log level and log format.
 
 /// Least severe level that is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogLevel {
-    /// Everything.
     Trace,
-    /// For finding a fault.
+    /// Details for troubleshooting.
     Debug,
-    /// What happens.
+    /// Normal operation.
     Info,
-    /// Odd but carried on.
+    /// Something unexpected that the node can continue after.
     Warn,
-    /// A person must look.
+    /// Needs an operator's attention.
     Error,
 }
 
 impl LogLevel {
-    /// Vault's names, any case.
+    /// Parses Vault's level names, ignoring case.
     pub fn parse(text: &str) -> Option<Self> {
         Some(match text.trim().to_ascii_lowercase().as_str() {
             "trace" => Self::Trace,
@@ -28,7 +27,7 @@ impl LogLevel {
         })
     }
 
-    /// As in the configuration.
+    /// The name used in the configuration.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Trace => "trace",
@@ -40,17 +39,17 @@ impl LogLevel {
     }
 }
 
-/// Form of the log lines.
+/// Format of the log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Standard,
     /// One JSON object per line.
     Json,
 }
 
 impl LogFormat {
-    /// Vault's names, any case.
+    /// Parses Vault's format names, ignoring case.
     pub fn parse(text: &str) -> Option<Self> {
         match text.trim().to_ascii_lowercase().as_str() {
             "standard" => Some(Self::Standard),

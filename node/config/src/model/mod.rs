@@ -1,4 +1,4 @@
-//! The checked settings, as the server reads them.
+//! The validated settings that the server uses.
 
 mod cloud_seal;
 mod listener;

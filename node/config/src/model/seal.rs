@@ -1,4 +1,4 @@
-//! The kinds of seal, and the settings of an HSM.
+//! The seal types, and the settings of an HSM seal.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -7,7 +7,7 @@ use crate::TransitSealConfig;
 use strongroom_seal::hsm::{StaticKey, TokenFilter};
 use zeroize::Zeroizing;
 
-/// Where the seal key is.
+/// A seal's type and settings, which determine where the seal key is stored.
 #[derive(Clone, Debug, PartialEq)]
 pub enum SealSettings {
     /// `seal "pkcs11"`: in an HSM.
@@ -16,14 +16,14 @@ pub enum SealSettings {
     Static(Vec<Arc<StaticKey>>),
     /// `seal "transit"`: another cluster has the key that encrypts it.
     Transit(Arc<TransitSealConfig>),
-    /// `seal "awskms"`, `"gcpckms"` or `"azurekeyvault"`: a cloud's key service has the key that encrypts it.
+    /// `seal "awskms"`, `"gcpckms"` or `"azurekeyvault"`: a cloud KMS has the key that encrypts it.
     Cloud(Arc<CloudSealConfig>),
     /// `seal "shamir"`, or no stanza: operators have the key, in shares.
     Shamir,
 }
 
 impl SealSettings {
-    /// The settings, if it is an HSM.
+    /// The HSM settings, if this is a PKCS#11 seal.
     pub fn hsm(&self) -> Option<&HsmSeal> {
         match self {
             Self::Pkcs11(seal) => Some(seal),
@@ -31,7 +31,7 @@ impl SealSettings {
         }
     }
 
-    /// As clients know it.
+    /// The type name that is reported to clients.
     pub fn seal_type(&self) -> &'static str {
         match self {
             Self::Pkcs11(_) => "pkcs11",
@@ -42,7 +42,7 @@ impl SealSettings {
         }
     }
 
-    /// What a sealed node waits for, for people.
+    /// Tells operators what a sealed node is waiting for.
     pub fn waiting_message(&self) -> &'static str {
         match self {
             Self::Pkcs11(_) => "waiting for the HSM",
@@ -53,7 +53,7 @@ impl SealSettings {
         }
     }
 
-    /// Whether operators unseal each node, by their shares of a key.
+    /// Whether operators must unseal each node with key shares.
     pub fn needs_unseal_keys(&self) -> bool {
         match self {
             Self::Pkcs11(_) | Self::Static(_) | Self::Transit(_) | Self::Cloud(_) => false,
@@ -65,15 +65,15 @@ impl SealSettings {
 /// `seal "pkcs11"`.
 #[derive(Clone, PartialEq)]
 pub struct HsmSeal {
-    /// The PKCS#11 module; its path holds a `/`.
+    /// Path of the PKCS#11 module. Contains a `/`.
     pub lib: PathBuf,
-    /// A text for C_Initialize.
+    /// A string to pass to `C_Initialize`.
     pub module_parameters: Option<String>,
     /// Slot number. At least one of slot, token label and serial is set.
     pub slot: Option<u64>,
     /// Label of the token.
     pub token_label: Option<String>,
-    /// What else the token must say of itself.
+    /// Further attributes that the token must report.
     pub token_filter: TokenFilter,
     /// The user PIN; not empty.
     pub pin: Zeroizing<String>,
@@ -83,31 +83,31 @@ pub struct HsmSeal {
     pub key_id: Option<Vec<u8>>,
     /// Label of the HMAC key that a CBC mechanism needs.
     pub hmac_key_label: Option<String>,
-    /// `CKA_ID` of that key.
+    /// `CKA_ID` of the HMAC key.
     pub hmac_key_id: Option<Vec<u8>>,
-    /// `None`: the best one the token offers.
+    /// `None` selects the best mechanism that the token supports.
     pub mechanism: Option<ConfiguredMechanism>,
     /// Hash of RSA-OAEP.
     pub rsa_oaep_hash: ConfiguredOaepHash,
-    /// Whether RSA encrypts outside the HSM; `None`: if the HSM does not.
+    /// Whether RSA encryption runs outside the HSM. If `None`, it does so only if the HSM cannot encrypt.
     pub rsa_encrypt_local: Option<bool>,
-    /// Make the key at initialization if there is none.
+    /// Generate the key at initialization if it does not exist.
     pub generate_key: bool,
-    /// Read-write sessions always.
+    /// Always open read-write sessions.
     pub force_rw_session: bool,
-    /// Calls to the HSM at one time; 1 to 64.
+    /// Maximum number of concurrent HSM calls, 1 to 64.
     pub max_parallel: usize,
-    /// A call that takes longer is given up.
+    /// Timeout for one HSM call.
     pub call_deadline: Duration,
-    /// Log in even if the token says that a wrong PIN was tried.
+    /// Log in even if the token's flags report a failed PIN attempt.
     pub ignore_pin_flags: bool,
-    /// With `isolation = "process"`: the bytes that the helper may take.
+    /// Memory limit of the helper process. Set only with `isolation = "process"`.
     pub helper_max_memory_bytes: Option<u64>,
-    /// Remembers a refused PIN across restarts.
+    /// The PIN guard file, which records a rejected PIN across restarts.
     pub pin_guard_path: PathBuf,
 }
 
-/// Leaves the PIN out.
+/// Omits the PIN.
 impl std::fmt::Debug for HsmSeal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("HsmSeal")
@@ -121,7 +121,7 @@ impl std::fmt::Debug for HsmSeal {
     }
 }
 
-/// How the HSM wraps.
+/// The mechanism that the HSM encrypts with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfiguredMechanism {
     /// `CKM_AES_CBC_PAD` (0x1085) with HMAC-SHA256 over IV and ciphertext.

@@ -11,55 +11,54 @@ use strongroom_raft::{ScrubOptions, SnapshotOptions};
 pub struct RaftStorageConfig {
     /// The data directory; may not exist yet.
     pub path: PathBuf,
-    /// `storage "inmem"`: a data directory is made at the start and goes at the end. `path` is empty until then.
+    /// `storage "inmem"`: a data directory is created at startup and removed at exit. `path` is empty until it is created.
     pub is_temporary: bool,
     /// The operator's name for this node. Generated when absent: see `node_id_is_new`.
     pub node_id: String,
-    /// The name was generated just now and must be kept by [`RaftStorageConfig::persist_node_id`].
+    /// The ID was just generated, and must be stored with [`RaftStorageConfig::persist_node_id`].
     pub node_id_is_new: bool,
-    /// Stretches Raft's time-outs: 1 (fastest, and the default) to 10.
+    /// Multiplier for Raft's timeouts, from 1 (the fastest, and the default) to 10.
     pub performance_multiplier: u32,
-    /// Largest entry, bytes.
+    /// Maximum size of a log entry, in bytes.
     pub max_entry_size: usize,
-    /// Bytes to keep free on the disk of `path`; `None`: chosen by its size.
+    /// Space to keep free on the disk of `path`. If `None`, it is derived from the disk's size.
     pub disk_reserve_bytes: Option<u64>,
     /// When to take snapshots, and how much log to keep.
     pub snapshots: SnapshotOptions,
     /// How often and how fast all data is verified.
     pub scrub: ScrubOptions,
-    /// Nodes to join, tried until one takes this node in.
+    /// Nodes to join, tried until one admits this node.
     pub retry_join: Vec<RetryJoin>,
-    /// Join without a vote.
+    /// Join as a non-voter.
     pub retry_join_as_non_voter: bool,
-    /// Do not lead while another voter can.
+    /// Avoid leadership while another voter can lead.
     pub leader_ineligible: bool,
-    /// Leave the cluster at each orderly stop, and join it anew at the next start.
+    /// Leave the cluster at each graceful shutdown, and rejoin at the next start.
     pub leave_on_shutdown: bool,
-    /// Counts in the program version's place when nodes of a new version take over; may be empty.
+    /// Overrides the server's version for automated upgrades. Empty if unset.
     pub autopilot_upgrade_version: String,
-    /// Of the nodes of one zone one votes; empty: in no zone.
+    /// One node in each zone is a voter. Empty if the node is in no zone.
     pub autopilot_redundancy_zone: String,
-    /// Pause between autopilot's looks at the cluster; `None`: several times a second.
+    /// How often autopilot polls the cluster. If `None`, several times a second.
     pub autopilot_update_interval: Option<Duration>,
-    /// Least time between two of its changes; `None`: none.
+    /// Minimum time between two membership changes by autopilot. If `None`, there is no minimum.
     pub autopilot_reconcile_interval: Option<Duration>,
 }
 
 /// One `retry_join`.
 #[derive(Clone, Debug)]
 pub struct RetryJoin {
-    /// Whom to join.
     pub target: RetryJoinTarget,
-    /// How to verify them.
+    /// TLS settings for connections to the target.
     pub tls: ClientTlsSettings,
 }
 
-/// The nodes that a `retry_join` stands for.
+/// The nodes that a `retry_join` block refers to.
 #[derive(Clone, Debug)]
 pub enum RetryJoinTarget {
     /// `leader_api_addr`: `scheme://host:port` of one node's client port.
     LeaderApiAddr(String),
-    /// `auto_join`: those that the provider knows when it is asked.
+    /// `auto_join`: the nodes that the provider lists each time it is queried.
     AutoJoin {
         provider: Arc<AutoJoinProvider>,
         scheme: String,
@@ -68,17 +67,22 @@ pub enum RetryJoinTarget {
 }
 
 impl RetryJoinTarget {
-    /// Whether this is the one node at `url`.
+    /// Whether this is a `leader_api_addr` for the node at `url`.
     pub fn matches_url(&self, url: &str) -> bool {
-        matches!(self, Self::LeaderApiAddr(address) if address == url.trim_end_matches('/') || address == without_path(url))
+        match self {
+            Self::LeaderApiAddr(address) => {
+                address == url.trim_end_matches('/') || address == without_path(url)
+            }
+            Self::AutoJoin { .. } => false,
+        }
     }
 }
 
 impl RetryJoin {
-    /// How to verify the other node.
+    /// Validates the TLS settings again and returns them.
     ///
     /// # Errors
-    /// A certificate file that cannot be read any more.
+    /// A certificate file is no longer readable.
     pub fn validated_tls_settings(&self) -> Result<ClientTlsSettings, ClientTlsError> {
         self.tls.validate()?;
         Ok(self.tls.clone())

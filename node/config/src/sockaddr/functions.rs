@@ -11,13 +11,13 @@ use super::{
     ranges,
 };
 
-/// What a function takes and returns. Numbers are text.
+/// An argument or result of a template function. Numbers are represented as text.
 pub(super) enum SockaddrValue {
     Text(String),
     Addresses(Vec<InterfaceAddress>),
 }
 
-/// Calls `function`. `all`: the addresses of the machine.
+/// Calls a template function. It is a pipeline function if its last argument is an address list, and a source function otherwise.
 pub(super) fn call(
     function: &str,
     mut arguments: Vec<SockaddrValue>,
@@ -66,11 +66,16 @@ fn call_source_function(
         ("GetInterfaceIPs", [_]) => "type,size",
         _ => return Err(unsupported_function(function)),
     };
-    let list = match arguments {
-        [name] => filter(list, "name", name, true)?,
-        _ => filter(list, "rfc", "6890", function.starts_with("GetPrivate"))?,
+
+    let selected = match arguments {
+        [name] => filter(list, "name", name, FilterMode::Include)?,
+        _ if function.starts_with("GetPrivate") => {
+            filter(list, "rfc", "6890", FilterMode::Include)?
+        }
+        _ => filter(list, "rfc", "6890", FilterMode::Exclude)?,
     };
-    let list = sorted(list, order)?;
+    let list = sorted(selected, order)?;
+
     if function.ends_with("IP") {
         call_pipeline_function("attr", &["address"], list)
     } else if function.ends_with("IPs") {
@@ -95,8 +100,8 @@ fn call_pipeline_function(
             let values = values.collect::<Result<Vec<_>, _>>()?;
             return Ok(SockaddrValue::Text(values.join(separator)));
         }
-        ("include", [selector, included]) => filter(list, selector, included, true)?,
-        ("exclude", [selector, excluded]) => filter(list, selector, excluded, false)?,
+        ("include", [selector, included]) => filter(list, selector, included, FilterMode::Include)?,
+        ("exclude", [selector, excluded]) => filter(list, selector, excluded, FilterMode::Exclude)?,
         ("sort", [order]) => sorted(list, order)?,
         ("limit", [count]) => list.into_iter().take(parse_number(count)?).collect(),
         ("offset", [offset]) => {
@@ -144,18 +149,28 @@ fn attribute(address: &InterfaceAddress, name: &str) -> Result<String, String> {
     })
 }
 
-/// Keeps the addresses for which the selector's result is `keep`.
+#[derive(Clone, Copy)]
+enum FilterMode {
+    Include,
+    Exclude,
+}
+
+/// Includes or excludes the addresses that match `selector` with `parameter`.
 fn filter(
     list: Vec<InterfaceAddress>,
     selector: &str,
     parameter: &str,
-    keep_matches: bool,
+    mode: FilterMode,
 ) -> Result<Vec<InterfaceAddress>, String> {
     let selector = selector.to_ascii_lowercase();
-    let regex = matches!(selector.as_str(), "name" | "address").then(|| Regex::new(parameter));
-    let regex = regex
-        .transpose()
-        .map_err(|_| format!("{parameter:?} is not a valid regular expression"))?;
+    let regex = if matches!(selector.as_str(), "name" | "address") {
+        let regex = Regex::new(parameter)
+            .map_err(|_| format!("{parameter:?} is not a valid regular expression"))?;
+        Some(regex)
+    } else {
+        None
+    };
+
     let mut selected = Vec::new();
     for address in list {
         let is_match = match (selector.as_str(), &regex) {
@@ -167,7 +182,11 @@ fn filter(
                     .map(|is_match| any || is_match)
             })?,
         };
-        if is_match == keep_matches {
+        let is_selected = match mode {
+            FilterMode::Include => is_match,
+            FilterMode::Exclude => !is_match,
+        };
+        if is_selected {
             selected.push(address);
         }
     }
@@ -199,7 +218,9 @@ fn has_flags(address: &InterfaceAddress, names: &str) -> Result<bool, String> {
         IpAddr::V6(ip) => ip.is_unicast_link_local(),
     };
     let is_special = ip.is_loopback() || ip.is_multicast() || ip.is_unspecified() || is_link_local;
-    let (mut flags, mut has_property) = (0, false);
+
+    let mut flags = 0;
+    let mut has_property = false;
     for name in names.to_ascii_lowercase().split('|') {
         match name {
             "up" => flags |= interfaces::UP,
@@ -220,9 +241,9 @@ fn has_flags(address: &InterfaceAddress, names: &str) -> Result<bool, String> {
     Ok(has_property || (flags != 0 && address.flags & flags == flags))
 }
 
-/// `order`: keys with commas between them; `-` before one reverses it.
+/// Sorts by the comma-separated keys in `order`. A leading `-` reverses a key.
 fn sorted(mut list: Vec<InterfaceAddress>, order: &str) -> Result<Vec<InterfaceAddress>, String> {
-    // Stable sorts, from the least significant key.
+    // Apply stable sorts, starting with the least significant key.
     for key in order.to_ascii_lowercase().rsplit(',').map(str::trim) {
         let compare: fn(&InterfaceAddress, &InterfaceAddress) -> std::cmp::Ordering =
             match key.trim_start_matches(['+', '-']) {
@@ -232,7 +253,7 @@ fn sorted(mut list: Vec<InterfaceAddress>, order: &str) -> Result<Vec<InterfaceA
                 "private" => |a, b| ranges::is_private(&b.net).cmp(&ranges::is_private(&a.net)),
                 "size" => |a, b| a.net.prefix_len().cmp(&b.net.prefix_len()),
                 "type" => |a, b| a.net.addr().is_ipv6().cmp(&b.net.addr().is_ipv6()),
-                // An interface's addresses have none.
+                // Interface addresses have no port.
                 "port" => continue,
                 _ => return Err(format!("sorting by {key:?} is not supported")),
             };
@@ -245,7 +266,7 @@ fn sorted(mut list: Vec<InterfaceAddress>, order: &str) -> Result<Vec<InterfaceA
     Ok(list)
 }
 
-/// `address` adds to the address; `network` counts from the network's first address, or back from its end.
+/// The `math` function. `address` adds `operand` to the address. `network` counts from the network's first address, or back from its end if `operand` is negative.
 fn math(net: IpNet, operation: &str, operand: i128) -> Result<IpNet, String> {
     let bits = |ip: IpAddr| match ip {
         IpAddr::V4(ip) => u128::from(ip.to_bits()),

@@ -1,11 +1,11 @@
-//! The addresses of this machine's network interfaces. IPv6 link-local ones are left out: they cannot be used without a zone.
+//! Lists the addresses of this host's network interfaces. IPv6 link-local addresses are omitted, because they cannot be used without a zone.
 
 use std::{fs, io};
 
 use if_addrs::{IfAddr, Interface};
 use ipnet::IpNet;
 
-/// Interface flags. Source: netdevice(7).
+// Interface flags. Source: netdevice(7).
 pub(super) const UP: u32 = 0x1;
 pub(super) const BROADCAST: u32 = 0x2;
 pub(super) const LOOPBACK: u32 = 0x8;
@@ -20,11 +20,11 @@ pub(super) struct InterfaceAddress {
     /// The address, with the prefix length of its network.
     pub(super) net: IpNet,
     pub(super) flags: u32,
-    /// The default route leads through this interface.
+    /// Whether the default route uses this interface.
     pub(super) has_default_route: bool,
 }
 
-/// In the order of the interfaces' indexes, as Go lists them.
+/// Lists the addresses in order of interface index, as Go does.
 pub(super) fn list_addresses() -> io::Result<Vec<InterfaceAddress>> {
     let mut interfaces = if_addrs::get_if_addrs()?;
     interfaces.sort_by_key(|interface| interface.index);

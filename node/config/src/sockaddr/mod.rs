@@ -1,10 +1,10 @@
 //! Address templates, such as `https://{{ GetPrivateIP }}:8200`.
 //!
-//! In: the text of a setting. Out: that text with each `{{ … }}` replaced by its value on this machine.
+//! Each `{{ … }}` action in a setting is replaced by its value on this host.
 //!
-//! Invariant: an action that finds no address is an error. It would otherwise turn `{{ … }}:8200` into `:8200`, which is every address.
+//! Invariant: an action that finds no address is an error. It would otherwise turn `{{ … }}:8200` into `:8200`, which binds all interfaces.
 //!
-//! Source: the documentation of `hashicorp/go-sockaddr/template`. Of Go's template language it has pipelines and parentheses.
+//! Source: the documentation of `hashicorp/go-sockaddr/template`. Of Go's template language, pipelines and parentheses are supported.
 
 mod functions;
 mod interfaces;
@@ -17,18 +17,20 @@ use self::{
     interfaces::InterfaceAddress,
 };
 
-/// Parentheses inside one another.
+/// Maximum nesting depth of parentheses.
 const MAX_DEPTH: usize = 16;
-/// Longest template, bytes.
 const MAX_TEMPLATE_BYTES: usize = 4096;
 
-/// `text` with its templates expanded. An error continues a sentence that begins with the setting's name.
+/// Expands the templates in `text`. An error is worded to follow the setting's name.
 pub(super) fn expand(text: &str) -> Result<String, String> {
     if !text.contains("{{") {
         return Ok(text.to_owned());
     }
     let addresses = interfaces::list_addresses().map_err(|error| {
-        format!("has a template, and the network interfaces cannot be listed (under systemd that needs AF_NETLINK): {error}")
+        format!(
+            "has a template, and the network interfaces cannot be listed (under systemd that \
+             needs AF_NETLINK): {error}"
+        )
     })?;
     render(text, &addresses).map_err(|reason| format!("has a template that fails: {reason}"))
 }
@@ -37,12 +39,15 @@ fn render(text: &str, host_addresses: &[InterfaceAddress]) -> Result<String, Str
     if text.len() > MAX_TEMPLATE_BYTES {
         return Err("it is too long".to_owned());
     }
-    let (mut output, mut rest) = (String::new(), text);
+
+    let mut output = String::new();
+    let mut rest = text;
     while let Some((before, action)) = rest.split_once("{{") {
         let (before, action) = match action.strip_prefix("- ") {
             Some(action) => (before.trim_end(), action),
             None => (before, action),
         };
+
         let mut action = TemplateActionEvaluator {
             rest: action,
             host_addresses,
@@ -61,6 +66,7 @@ fn render(text: &str, host_addresses: &[InterfaceAddress]) -> Result<String, Str
                 "it finds several addresses ({value}); add `limit 1`"
             ));
         }
+
         output.extend([before, &value]);
         let trimmed = action.rest.strip_prefix("-}}").map(str::trim_start);
         let after = trimmed.or_else(|| action.rest.strip_prefix("}}"));
@@ -96,8 +102,11 @@ impl<'a> TemplateActionEvaluator<'a> {
         depth: usize,
     ) -> Result<SockaddrValue, String> {
         self.rest = self.rest.trim_start();
-        let function = self.rest.starts_with(char::is_alphabetic);
-        let function = function.then(|| self.take_word());
+        let function = if self.rest.starts_with(char::is_alphabetic) {
+            Some(self.take_word())
+        } else {
+            None
+        };
         let mut arguments = Vec::new();
         while !self.is_at_end_of_command() {
             arguments.push(self.eval_argument(depth)?);
@@ -157,8 +166,8 @@ impl<'a> TemplateActionEvaluator<'a> {
         let end = self
             .rest
             .find(|c: char| !c.is_alphanumeric() && !"_.+-".contains(c));
-        let word;
-        (word, self.rest) = self.rest.split_at(end.unwrap_or(self.rest.len()));
+        let (word, rest) = self.rest.split_at(end.unwrap_or(self.rest.len()));
+        self.rest = rest;
         word
     }
 }
