@@ -1,4 +1,4 @@
-//! The server as the command line sees it: flags and environment in, JSON answers out.
+//! The CLI's blocking client for the HTTP API, configured from flags and environment variables.
 
 mod preview;
 mod settings;
@@ -30,7 +30,7 @@ const WRAP_TTL_HEADER: HeaderName = HeaderName::from_static("x-vault-wrap-ttl");
 /// How often an upload reports its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What may stand in a path as it is (RFC 3986 `pchar`, and the slash).
+/// Characters that are percent-encoded in a path: all except RFC 3986 `pchar` and the slash.
 const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
@@ -54,42 +54,42 @@ const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
 /// Characters that are percent-encoded in a name or value of a query.
 const QUERY_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_');
 
-/// A server to talk to.
+/// A blocking client for one server, with the token and headers that it sends.
 pub struct CliClient {
     client: HttpClient,
     runtime: Runtime,
     address: String,
     token: Option<Zeroizing<String>>,
     headers: HeaderMap,
-    /// Least time between two requests: `VAULT_RATE_LIMIT`.
+    /// Minimum time between two requests, from `VAULT_RATE_LIMIT`.
     min_request_interval: Duration,
     last_sent_at: Option<Instant>,
-    /// Do not send; print the `preview`.
+    /// Return [`CliRequestError::Preview`] instead of sending requests.
     pub preview_only: bool,
     preview: RequestPreview,
 }
 
-/// Why a request has no useful answer.
+/// Why a request produced no usable response.
 #[derive(Debug)]
 pub enum CliRequestError {
-    /// There is no answer.
+    /// No response was received.
     Client {
         method: Method,
         url: String,
         source: HttpClientError,
     },
-    /// The server refused.
+    /// The server responded with a status other than 2xx.
     Status {
         method: Method,
         url: String,
         status: StatusCode,
-        /// As the server gave them; `None` if the body is not of that form.
+        /// The `errors` array of the response; `None` if the body has no such array.
         errors: Option<Vec<String>>,
         body: Bytes,
     },
     /// The body is not JSON.
     NotJson { url: String },
-    /// Not sent: `-output-curl-string` or `-output-policy`.
+    /// The request was not sent because of `-output-curl-string` or `-output-policy`. Holds the text to print instead.
     Preview(String),
 }
 
@@ -143,7 +143,7 @@ impl std::fmt::Display for CliRequestError {
 }
 
 impl CliRequestError {
-    /// The failure of a command: `what` goes before the text, as `Error reading x: …`.
+    /// Converts this into a command's error, with `context` before the message, as in `Error reading x: …`.
     pub fn with_context(self, context: &str) -> CliError {
         match self {
             Self::Preview(line) => CliError::Preview(line),
@@ -154,7 +154,7 @@ impl CliRequestError {
         }
     }
 
-    /// The server's status, if it answered.
+    /// The HTTP status of an error response.
     pub fn status(&self) -> Option<StatusCode> {
         match self {
             Self::Status { status, .. } => Some(*status),
@@ -164,10 +164,10 @@ impl CliRequestError {
 }
 
 impl CliClient {
-    /// The server that flags and environment name.
+    /// Creates a client for the server that the flags and environment variables select.
     ///
     /// # Errors
-    /// A setting that cannot be used.
+    /// A setting is invalid, the token cannot be loaded, or the runtime cannot be started.
     pub fn new(options: &ServerOptions, environment: &Environment) -> Result<Self, CliError> {
         let settings = CliClientSettings::resolve(options, environment)?;
         let token = token_storage::load(environment)
@@ -185,7 +185,7 @@ impl CliClient {
         })
     }
 
-    /// The same server and token, for another thread.
+    /// Copies the client, with a runtime of its own, for use on another thread.
     pub fn try_clone(&self) -> Result<Self, CliError> {
         Ok(Self {
             client: self.client.clone(),
@@ -203,32 +203,29 @@ impl CliClient {
         self.client.set_proxies(proxies);
     }
 
-    /// The token that is sent.
+    /// The token that is sent with requests.
     pub fn token(&self) -> Option<&str> {
         self.token.as_ref().map(|token| token.as_str())
     }
 
-    /// Uses this token from now on.
     pub(crate) fn set_token(&mut self, token: Zeroizing<String>) {
         self.token = Some(token);
     }
 
-    /// Whether there is a token to send.
     pub(crate) fn has_token(&self) -> bool {
         self.token.is_some()
     }
 
-    /// Sends no token from now on.
     pub(crate) fn clear_token(&mut self) {
         self.token = None;
     }
 
-    /// Asks for answers as they are from now on, whatever `-wrap-ttl` says.
+    /// Stops requesting response wrapping, regardless of `-wrap-ttl`.
     pub fn disable_wrapping(&mut self) {
         self.headers.remove(WRAP_TTL_HEADER);
     }
 
-    /// Sends requests to the root namespace from now on, whatever `-namespace` says.
+    /// Sends later requests to the root namespace, regardless of `-namespace`.
     pub(crate) fn clear_namespace(&mut self) {
         self.headers.remove(NAMESPACE_HEADER);
     }
@@ -239,22 +236,21 @@ impl CliClient {
         self.headers.insert("x-strongroom-consistency", stale);
     }
 
-    /// Does not send anything again.
     pub(crate) fn disable_retries(&mut self) {
         self.client.set_max_retries(0);
     }
 
-    /// The server that is asked.
+    /// The server's base URL, without a trailing slash.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// `GET`.
+    /// Sends a `GET` request; see [`CliClient::call`].
     pub fn get(&mut self, path: &str) -> Result<Option<Value>, CliRequestError> {
         self.call(Method::GET, path, None)
     }
 
-    /// `GET`s what is needed to make the request that the command is about: sent even if that one is not, and not wrapped.
+    /// Sends a `GET` request that prepares the command's main request. It is sent even in preview mode, and its response is never wrapped.
     pub fn get_preflight(&mut self, path: &str) -> Result<Option<Value>, CliRequestError> {
         let preview_only = std::mem::take(&mut self.preview_only);
         let wrap_ttl = self.headers.remove(WRAP_TTL_HEADER);
@@ -265,7 +261,7 @@ impl CliClient {
         response
     }
 
-    /// `path` is below `/v1/` and not yet encoded. `None`: success without a body.
+    /// Sends a request and parses the JSON response. `path` is relative to `/v1/` and not yet percent-encoded. Returns `None` for a success without a body.
     pub fn call(
         &mut self,
         method: Method,
@@ -275,7 +271,7 @@ impl CliClient {
         self.send_json(method, &encode_path(path), body)
     }
 
-    /// With a query and no body.
+    /// Like [`CliClient::call`], with query parameters instead of a body.
     pub fn call_with_query(
         &mut self,
         method: Method,
@@ -302,7 +298,7 @@ impl CliClient {
             })
     }
 
-    /// The body of a successful response.
+    /// Sends a request to `target`, an encoded path with its query, and returns the body of a successful response.
     fn send_raw(
         &mut self,
         method: Method,
@@ -315,6 +311,7 @@ impl CliClient {
             let data = body.as_deref().map(preview::PreviewBody::Json);
             return Err(self.preview_request(&method, target, data));
         }
+
         let client_error = |source| CliRequestError::Client {
             method: method.clone(),
             url: url.clone(),
@@ -322,17 +319,19 @@ impl CliClient {
         };
         let headers = self.request_headers(&method).map_err(client_error)?;
         let bytes = Bytes::from(body.unwrap_or_default());
+
         if let Some(last) = self.last_sent_at {
             std::thread::sleep(self.min_request_interval.saturating_sub(last.elapsed()));
         }
         self.last_sent_at = Some(Instant::now());
+
         let sending = Box::pin(self.client.send(&method, &url, &headers, &bytes));
         let response = self.runtime.block_on(sending).map_err(client_error)?;
         let body = response.body().clone();
         check_status(method, url, response).map(|()| body)
     }
 
-    /// `GET`s a body that need not be JSON.
+    /// Sends a `GET` request and returns the response body without parsing it.
     pub fn get_raw(
         &mut self,
         path: &str,
@@ -341,7 +340,7 @@ impl CliClient {
         self.send_raw(Method::GET, &request_target(path, query), None)
     }
 
-    /// `GET`s a stream into `sink`, until the server ends it or `stop` is cancelled.
+    /// Streams the response to a `GET` request into `sink`, until the server closes it or `stop` is cancelled.
     pub fn tail(
         &mut self,
         path: &str,
@@ -353,6 +352,7 @@ impl CliClient {
         if self.preview_only {
             return Err(self.preview_request(&Method::GET, &target, None));
         }
+
         let url = self.url(&target);
         let client_error = |source| CliRequestError::Client {
             method: Method::GET,
@@ -373,7 +373,7 @@ impl CliClient {
         format!("{}/v1/{target}", self.address)
     }
 
-    /// `GET`s something of any length into `sink`.
+    /// Writes the response to a `GET` request into `sink`, without a size limit.
     pub(crate) fn download(
         &mut self,
         path: &str,
@@ -416,7 +416,7 @@ impl CliClient {
         check_status(Method::POST, url.clone(), response.clone()).map(|()| response)
     }
 
-    /// As [`CliClient::upload`], for a stream that `open` starts on the runtime. Calls `tick` regularly and at the end.
+    /// Like [`CliClient::upload`], for a stream that `open` starts on the runtime. Calls `on_progress` periodically and at the end.
     pub(crate) fn upload_stream(
         &mut self,
         target: &str,
@@ -430,6 +430,7 @@ impl CliClient {
             source,
         };
         let headers = self.request_headers(&Method::POST).map_err(client_error)?;
+
         let mut sending = Box::pin(self.client.upload_stream(&url, &headers, open));
         let response = self.runtime.block_on(async {
             loop {
@@ -440,11 +441,12 @@ impl CliClient {
                 }
             }
         });
+
         let response = response.map_err(client_error)?;
         check_status(Method::POST, url.clone(), response.clone()).map(|()| response)
     }
 
-    /// `POST`s `body` as it is, without copying it, and returns the body of the response.
+    /// `POST`s `body` unchanged, without copying it, and returns the response body.
     pub fn post_bytes(&mut self, path: &str, body: &Bytes) -> Result<Bytes, CliRequestError> {
         let url = self.url(&encode_path(path));
         let client_error = |source| CliRequestError::Client {
@@ -488,7 +490,8 @@ fn check_status(
     url: String,
     response: http::Response<Bytes>,
 ) -> Result<(), CliRequestError> {
-    let (status, body) = (response.status(), response.into_body());
+    let status = response.status();
+    let body = response.into_body();
     if status.is_success() {
         return Ok(());
     }
@@ -501,7 +504,7 @@ fn check_status(
     })
 }
 
-/// The encoded path with its query.
+/// Builds the percent-encoded path and query of a request.
 fn request_target(path: &str, query: &[(String, String)]) -> String {
     let escape = |text: &str| utf8_percent_encode(text, QUERY_ENCODE_SET).to_string();
     let query: Vec<String> = query

@@ -1,4 +1,4 @@
-//! `audit …`.
+//! The `audit` commands: manage audit devices and verify audit log files.
 
 use std::{
     collections::BTreeMap,
@@ -119,7 +119,7 @@ pub struct AuditListCommand {
     detailed: bool,
 }
 
-/// Vault's order.
+/// The fields of a device in structured output, in Vault's order.
 const DEVICE_FIELDS: &[&str] = &["type", "description", "options", "local", "path"];
 
 impl RunCommand for AuditListCommand {
@@ -135,6 +135,7 @@ impl RunCommand for AuditListCommand {
             .into_iter()
             .flatten()
             .collect();
+
         if cx.format != OutputFormat::Table {
             let devices: BTreeMap<&String, OrderedObject> = devices
                 .into_iter()
@@ -142,10 +143,12 @@ impl RunCommand for AuditListCommand {
                 .collect();
             return response::print_structured(cx, &devices);
         }
+
         if devices.is_empty() {
             cx.print("No audit devices are enabled.\n")?;
             return Err(CliError::ExitCode(2));
         }
+
         let column_count = if self.detailed { 5 } else { 3 };
         let headings = ["Path", "Type", "Description", "Replication", "Options"];
         let mut rows = vec![

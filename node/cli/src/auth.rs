@@ -1,4 +1,4 @@
-//! `auth …`.
+//! The `auth` commands, which manage auth methods.
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -61,12 +61,12 @@ impl RunCommand for AuthCommand {
 #[derive(Args)]
 pub struct AuthDisableCommand {
     #[command(flatten)]
-    old: DisableMountArgs,
+    args: DisableMountArgs,
 }
 
 impl RunCommand for AuthDisableCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        mounts::disable(cx, MountCommandKind::Auth, &self.old)
+        mounts::disable(cx, MountCommandKind::Auth, &self.args)
     }
 }
 
@@ -74,7 +74,7 @@ impl RunCommand for AuthDisableCommand {
 #[derive(Args)]
 pub struct AuthEnableCommand {
     #[command(flatten)]
-    new: EnableMountArgs,
+    args: EnableMountArgs,
     /// Type of token that the method issues: service, batch, default-service or default-batch.
     #[arg(long, value_name = "TYPE")]
     token_type: Option<String>,
@@ -83,7 +83,7 @@ pub struct AuthEnableCommand {
 impl RunCommand for AuthEnableCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let auth_config = flags_to_body(&json!({ "token_type": self.token_type }));
-        mounts::enable(cx, MountCommandKind::Auth, self.new, auth_config)
+        mounts::enable(cx, MountCommandKind::Auth, self.args, auth_config)
     }
 }
 
@@ -100,6 +100,7 @@ impl RunCommand for AuthHelpCommand {
         if let Some(text) = login::usage(&self.named) {
             return cx.print(&text);
         }
+
         let path = format!("{}/", sanitize_path(&self.named));
         let response = cx
             .api()?
@@ -115,6 +116,7 @@ impl RunCommand for AuthHelpCommand {
                 "No auth method available on the server at {path:?}"
             )));
         };
+
         match login::usage(kind) {
             Some(text) => cx.print(&text),
             None => Err(login::unknown_method_error(kind)),
@@ -126,12 +128,12 @@ impl RunCommand for AuthHelpCommand {
 #[derive(Args)]
 pub struct AuthListCommand {
     #[command(flatten)]
-    listing: ListMountsArgs,
+    args: ListMountsArgs,
 }
 
 impl RunCommand for AuthListCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        mounts::list(cx, MountCommandKind::Auth, &self.listing)
+        mounts::list(cx, MountCommandKind::Auth, &self.args)
     }
 }
 
@@ -139,12 +141,12 @@ impl RunCommand for AuthListCommand {
 #[derive(Args)]
 pub struct AuthMoveCommand {
     #[command(flatten)]
-    route: MoveMountArgs,
+    args: MoveMountArgs,
 }
 
 impl RunCommand for AuthMoveCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        mounts::remount(cx, MountCommandKind::Auth, &self.route)
+        mounts::remount(cx, MountCommandKind::Auth, &self.args)
     }
 }
 
@@ -152,7 +154,7 @@ impl RunCommand for AuthMoveCommand {
 #[derive(Args)]
 pub struct AuthTuneCommand {
     #[command(flatten)]
-    changes: TuneMountArgs,
+    args: TuneMountArgs,
     /// Type of token that the method issues: service, batch, default-service or default-batch.
     #[arg(long, value_name = "TYPE")]
     token_type: Option<String>,
@@ -182,6 +184,6 @@ impl RunCommand for AuthTuneCommand {
             "token_type": self.token_type,
             "user_lockout_config": lockout,
         }));
-        mounts::tune(cx, MountCommandKind::Auth, self.changes, auth_config)
+        mounts::tune(cx, MountCommandKind::Auth, self.args, auth_config)
     }
 }

@@ -1,4 +1,4 @@
-//! `operator raft autopilot …`.
+//! The `operator raft autopilot` commands: read and change the autopilot configuration, and print the cluster's health.
 
 use clap::{Args, Subcommand};
 use http::Method;
@@ -44,13 +44,13 @@ impl RunCommand for AutopilotCommand {
     }
 }
 
-/// The object under `data`, or the answer itself.
+/// Returns the object under `data`, or the whole response if there is none.
 fn response_data(response: &Value) -> Value {
     let inner = response.get("data").filter(|data| data.is_object());
     inner.unwrap_or(response).clone()
 }
 
-/// Vault's order and headings.
+/// The API name and table heading of each setting, in Vault's order.
 const CONFIG_FIELDS: &[(&str, &str)] = &[
     ("cleanup_dead_servers", "Cleanup Dead Servers"),
     ("last_contact_threshold", "Last Contact Threshold"),
@@ -132,24 +132,43 @@ impl RunCommand for AutopilotSetConfigCommand {
     }
 }
 
-/// Field on the wire, in structured output, and as a heading; Vault's order.
-const SERVER_FIELDS: &[(&str, &str, &str)] = &[
-    ("id", "ID", ""),
-    ("name", "Name", "Name"),
-    ("address", "Address", "Address"),
-    ("status", "", "Status"),
-    ("node_status", "NodeStatus", "Node Status"),
-    ("healthy", "", "Healthy"),
-    ("last_contact", "LastContact", "Last Contact"),
-    ("last_term", "LastTerm", "Last Term"),
-    ("last_index", "LastIndex", "Last Index"),
-    ("healthy", "Healthy", ""),
-    ("stable_since", "StableSince", ""),
-    ("status", "Status", ""),
-    ("version", "Version", "Version"),
-    ("upgrade_version", "UpgradeVersion", "Upgrade Version"),
-    ("redundancy_zone", "RedundancyZone", "Redundancy Zone"),
-    ("node_type", "NodeType", "Node Type"),
+/// The names of one field of a server in the autopilot state.
+struct ServerField {
+    api_name: &'static str,
+    /// The key in structured output; empty if the field is omitted there.
+    output_name: &'static str,
+    /// The heading in table output; empty if the field is omitted there.
+    heading: &'static str,
+}
+
+impl ServerField {
+    const fn new(api_name: &'static str, output_name: &'static str, heading: &'static str) -> Self {
+        Self {
+            api_name,
+            output_name,
+            heading,
+        }
+    }
+}
+
+/// In Vault's order. `status` and `healthy` appear twice because their position depends on the output format.
+const SERVER_FIELDS: &[ServerField] = &[
+    ServerField::new("id", "ID", ""),
+    ServerField::new("name", "Name", "Name"),
+    ServerField::new("address", "Address", "Address"),
+    ServerField::new("status", "", "Status"),
+    ServerField::new("node_status", "NodeStatus", "Node Status"),
+    ServerField::new("healthy", "", "Healthy"),
+    ServerField::new("last_contact", "LastContact", "Last Contact"),
+    ServerField::new("last_term", "LastTerm", "Last Term"),
+    ServerField::new("last_index", "LastIndex", "Last Index"),
+    ServerField::new("healthy", "Healthy", ""),
+    ServerField::new("stable_since", "StableSince", ""),
+    ServerField::new("status", "Status", ""),
+    ServerField::new("version", "Version", "Version"),
+    ServerField::new("upgrade_version", "UpgradeVersion", "Upgrade Version"),
+    ServerField::new("redundancy_zone", "RedundancyZone", "Redundancy Zone"),
+    ServerField::new("node_type", "NodeType", "Node Type"),
 ];
 
 /// `operator raft autopilot state`.
@@ -185,13 +204,16 @@ fn state_fields(state: &Value) -> OrderedObject {
         .flatten()
     {
         let mut server_fields = OrderedObject::default();
-        for (api_name, output_name, _) in SERVER_FIELDS {
-            if let Some(value) = server.get(*api_name).filter(|_| !output_name.is_empty()) {
-                server_fields.push(output_name, value.clone());
+        for names in SERVER_FIELDS {
+            if !names.output_name.is_empty()
+                && let Some(value) = server.get(names.api_name)
+            {
+                server_fields.push(names.output_name, value.clone());
             }
         }
         servers.push_ordered(name, server_fields);
     }
+
     let mut fields = OrderedObject::default();
     fields.push("Healthy", field("healthy"));
     fields.push("FailureTolerance", field("failure_tolerance"));
@@ -208,7 +230,7 @@ fn state_fields(state: &Value) -> OrderedObject {
     fields
 }
 
-/// As Vault lays it out: a heading, then what belongs to it three spaces further in.
+/// Renders the state in Vault's layout, which indents the content of each heading by three spaces.
 fn render_state(state: &Value) -> String {
     let mut text = String::new();
     let mut line = |indent: usize, heading: &str, value: &str| {
@@ -225,11 +247,13 @@ fn render_state(state: &Value) -> String {
         let heading = format!("{heading}:");
         text.push_str(&format!("{space}{heading:<width$}{value}\n"));
     };
+
     let field = |name: &str| state.get(name).map_or_else(String::new, display_value);
     let list = |name: &str| -> Vec<String> {
         let names = state.get(name).and_then(Value::as_array);
         names.into_iter().flatten().map(display_value).collect()
     };
+
     line(0, "Healthy", &field("healthy"));
     line(0, "Failure Tolerance", &field("failure_tolerance"));
     line(0, "Leader", &field("leader"));
@@ -246,6 +270,7 @@ fn render_state(state: &Value) -> String {
     if !matches!(optimistic.as_str(), "" | "0") {
         line(0, "Optimistic Failure Tolerance", &optimistic);
     }
+
     let zones = state.get("redundancy_zones").and_then(Value::as_object);
     if let Some(zones) = zones {
         line(0, "Redundancy Zones:", "");
@@ -266,6 +291,7 @@ fn render_state(state: &Value) -> String {
             );
         }
     }
+
     if let Some(upgrade) = state.get("upgrade_info").filter(|info| info.is_object()) {
         line(0, "Upgrade Info:", "");
         for (heading, name) in [("Status", "status"), ("Target Version", "target_version")] {
@@ -288,16 +314,17 @@ fn render_state(state: &Value) -> String {
             }
         }
     }
+
     line(0, "Servers:", "");
     let servers = state.get("servers").and_then(Value::as_object);
     for (name, server) in servers.into_iter().flatten() {
         line(3, name, "");
-        for (api_name, _, heading) in SERVER_FIELDS {
+        for names in SERVER_FIELDS {
             let value = server
-                .get(*api_name)
+                .get(names.api_name)
                 .map_or_else(String::new, display_value);
-            if !heading.is_empty() && !value.is_empty() {
-                line(6, heading, &value);
+            if !names.heading.is_empty() && !value.is_empty() {
+                line(6, names.heading, &value);
             }
         }
     }

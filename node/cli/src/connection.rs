@@ -1,4 +1,4 @@
-//! The flags for reaching a server.
+//! The connection flags shared by all commands that call a server.
 
 use clap::Args;
 

@@ -1,4 +1,4 @@
-//! What a command works with.
+//! The context in which a command runs: shared flags, environment variables and standard streams.
 
 use std::io::{Read, Write};
 
@@ -8,15 +8,15 @@ use zeroize::Zeroizing;
 use super::{api::CliClient, output::OutputFormat};
 use crate::{CliError, connection::ServerOptions, token_storage::MAX_SECRET_BYTES};
 
-/// What a command works with, and the flags that it shares with others.
+/// A command's standard streams and environment, and the flags that it shares with other commands.
 pub struct CommandContext<'a> {
-    /// How to reach a server.
+    /// The connection flags.
     pub server: ServerOptions,
     /// How results are printed.
     pub format: OutputFormat,
     /// `-format=raw`: the response body is printed unchanged.
     pub is_raw: bool,
-    /// The one field to print.
+    /// `-field`: the only field to print.
     pub field: Option<String>,
     /// Environment variables.
     pub environment: &'a Environment,
@@ -26,17 +26,17 @@ pub struct CommandContext<'a> {
     pub out: &'a mut dyn Write,
     /// Standard error.
     pub err: &'a mut dyn Write,
-    /// A person reads the output.
+    /// Standard output is a terminal.
     pub is_terminal: bool,
-    /// A person can be asked.
+    /// The user can be prompted for input.
     pub can_prompt: bool,
 }
 
 impl CommandContext<'_> {
-    /// The server that was named.
+    /// Creates a client for the selected server.
     ///
     /// # Errors
-    /// A setting that cannot be used.
+    /// See [`CliClient::new`].
     pub fn api(&self) -> Result<CliClient, CliError> {
         CliClient::new(&self.server, self.environment)
     }
@@ -44,17 +44,17 @@ impl CommandContext<'_> {
     /// Writes to standard output.
     ///
     /// # Errors
-    /// Nobody reads it any more.
+    /// The write fails, for example because the pipe is closed.
     pub fn print(&mut self, text: &str) -> Result<(), CliError> {
         self.out
             .write_all(text.as_bytes())
             .map_err(|_| CliError::ExitCode(1))
     }
 
-    /// Something that nobody else should read: the argument, or what a person types unseen. `-`, or nobody to ask: standard input.
+    /// Returns the secret in `argument`, or prompts for it without echo. Reads standard input if the argument is `-`, or if it is absent and prompting is not possible.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The terminal or standard input cannot be read.
     pub fn secret_or_prompt(
         &mut self,
         argument: Option<String>,
@@ -70,10 +70,10 @@ impl CommandContext<'_> {
         }
     }
 
-    /// A secret from standard input.
+    /// Reads a secret of at most [`MAX_SECRET_BYTES`] from standard input.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// Standard input cannot be read.
     pub(crate) fn read_secret_from_stdin(&mut self) -> std::io::Result<Zeroizing<String>> {
         let mut text = Zeroizing::new(String::new());
         let input: &mut dyn Read = self.input;
@@ -83,7 +83,7 @@ impl CommandContext<'_> {
 
     /// Writes a line to standard error.
     pub fn print_stderr(&mut self, line: &str) {
-        // There is nowhere else to say it.
+        // A failure to write to standard error cannot be reported anywhere.
         let _ = writeln!(self.err, "{line}");
     }
 }

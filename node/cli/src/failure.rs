@@ -1,14 +1,14 @@
-//! How a command fails.
+//! The error type of commands, which determines the exit code.
 
 /// Why a command did not succeed.
 #[derive(Debug)]
 pub enum CliError {
-    /// The command line or something on this machine: exit code 1.
+    /// A usage error or a failure on this machine: exit code 1.
     Local(String),
-    /// The server, or the way to it: exit code 2.
+    /// A server or connection error: exit code 2.
     Remote(String),
-    /// `-output-curl-string` or `-output-policy`: printed, exit code 0.
+    /// The text for `-output-curl-string` or `-output-policy`, to be printed: exit code 0.
     Preview(String),
-    /// All is said already.
+    /// Exit with this code and print nothing more.
     ExitCode(u8),
 }

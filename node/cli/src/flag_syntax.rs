@@ -1,15 +1,13 @@
 //! Translates Vault-style flags into clap's form, and clap's messages back.
 //!
-//! Flags have one dash or two and their value behind `=` or as the next word; a switch may be `-name=false`; of a flag given twice the last
-//! one counts. They may stand before or behind arguments. After `--` everything is an argument, and a lone `-` always is (it stands for
-//! standard input).
+//! A flag has one or two dashes, and its value follows `=` or is the next word. A boolean flag may be written `-name=false`. If a flag is repeated, the last one wins. Flags may come before or after positional arguments. Everything after `--` is positional, and so is a lone `-`, which stands for standard input.
 //!
-//! Source: the rules of Go's `flag` package, which ends flags at the first argument.
+//! Source: the rules of Go's `flag` package, except that it stops parsing flags at the first positional argument.
 
 use clap::{Arg, ArgAction, Command};
 use strongroom_base::environment::parse_bool;
 
-/// The words for clap. What `root` does not know is passed on for clap to complain about.
+/// Translates `args` into clap's syntax. Flags that `root` does not define are passed on for clap to report.
 pub fn to_clap_args(root: &Command, args: &[String]) -> Vec<String> {
     let mut command = root;
     let mut translated: Vec<String> = Vec::new();
@@ -20,11 +18,13 @@ pub fn to_clap_args(root: &Command, args: &[String]) -> Vec<String> {
             translated.extend(args.cloned());
             break;
         }
+
         let Some((name, value)) = parse_flag(word) else {
             command = command.find_subcommand(word).unwrap_or(command);
             translated.push(word.clone());
             continue;
         };
+
         let Some(definition) = command.get_arguments().find(|arg| has_name(arg, name)) else {
             translated.push(if name == "h" {
                 "-h".to_owned()
@@ -33,6 +33,7 @@ pub fn to_clap_args(root: &Command, args: &[String]) -> Vec<String> {
             });
             continue;
         };
+
         if matches!(definition.get_action(), ArgAction::SetTrue) {
             let long = format_long_flag(definition.get_long().unwrap_or(name), None);
             translated.retain(|earlier| *earlier != long);
@@ -43,6 +44,7 @@ pub fn to_clap_args(root: &Command, args: &[String]) -> Vec<String> {
             }
             continue;
         }
+
         let is_value_optional = definition
             .get_num_args()
             .is_some_and(|n| n.min_values() == 0);
@@ -56,7 +58,7 @@ pub fn to_clap_args(root: &Command, args: &[String]) -> Vec<String> {
     translated
 }
 
-/// Name and value of a flag; `None` for an argument.
+/// Splits a flag into its name and value; `None` for a positional argument.
 fn parse_flag(word: &str) -> Option<(&str, Option<&str>)> {
     let body = word.strip_prefix('-')?;
     let body = body.strip_prefix('-').unwrap_or(body);
@@ -64,7 +66,10 @@ fn parse_flag(word: &str) -> Option<(&str, Option<&str>)> {
         Some((name, value)) => (name, Some(value)),
         None => (body, None),
     };
-    (!name.is_empty()).then_some((name, value))
+    if name.is_empty() {
+        return None;
+    }
+    Some((name, value))
 }
 
 fn has_name(arg: &Arg, name: &str) -> bool {
@@ -81,7 +86,7 @@ fn format_long_flag(name: &str, value: Option<&str>) -> String {
     }
 }
 
-/// Clap's text with the one dash that the documentation writes. Columns stay where they are.
+/// Rewrites flags in clap's output with the single dash that the documentation uses, preserving column alignment.
 pub fn to_single_dash(text: &str) -> String {
     let text = text.replace("-h, --help", "-h, -help ");
     let mut output = String::with_capacity(text.len());

@@ -1,7 +1,6 @@
-//! `operator generate-root`: a new root token, or a DR operation token, out of recovery shares.
+//! `operator generate-root`: generates a root token, or a DR operation token, from recovery shares.
 //!
-//! It talks to `sys/generate-root/…`, which every server knows. The token never leaves the server in the clear: it comes encrypted by a
-//! PGP key, or under a one-time password, which `-decode` takes off on this machine.
+//! It uses `sys/generate-root/…`, which every server supports. The token never leaves the server in plaintext: it is encrypted with a PGP key, or masked with a one-time password that `-decode` removes locally.
 
 use clap::Args;
 use http::Method;
@@ -21,7 +20,7 @@ use super::{
 struct GeneratedTokenKind {
     attempt_path: &'static str,
     update_path: &'static str,
-    /// The start of a sentence about it.
+    /// The token's name, capitalized to start a sentence.
     title: &'static str,
     /// The command that starts a generation.
     init_command: &'static str,
@@ -89,11 +88,13 @@ impl RunCommand for GenerateRootCommand {
             let reason = "-revoke-others applies only to root tokens, not to -dr-token";
             return Err(CliError::Local(reason.to_owned()));
         }
+
         let kind = if self.dr_token {
             &DR_OPERATION_TOKEN
         } else {
             &ROOT_TOKEN
         };
+
         if self.generate_otp {
             return generate_otp(cx, kind);
         }
@@ -101,6 +102,7 @@ impl RunCommand for GenerateRootCommand {
         if let Some(encoded) = self.decode {
             return decode_token(cx, encoded, &otp);
         }
+
         if self.cancel {
             cx.api()?
                 .call(Method::DELETE, kind.attempt_path, None)
@@ -122,6 +124,7 @@ impl RunCommand for GenerateRootCommand {
             let status = read_status(&mut cx.api()?, kind)?;
             return print_status(cx, &status);
         }
+
         submit_share(cx, kind, self.nonce.unwrap_or_default(), self.share)
     }
 }
@@ -133,22 +136,21 @@ fn read_status(api: &mut CliClient, kind: &GeneratedTokenKind) -> Result<Value, 
     Ok(status.unwrap_or_default())
 }
 
-/// As long as the server's tokens are.
+/// Prints a random one-time password of the length that the server requires, which is that of its tokens.
 fn generate_otp(cx: &mut CommandContext<'_>, kind: &GeneratedTokenKind) -> Result<(), CliError> {
     let mut api = cx.api()?;
     let length = read_status(&mut api, kind)?
         .get("otp_length")
-        .and_then(Value::as_u64);
-    let length = length.and_then(|length| usize::try_from(length).ok());
-    let length = length.filter(|length| (1..=1024).contains(length));
-    let length = length
+        .and_then(Value::as_u64)
+        .and_then(|length| usize::try_from(length).ok())
+        .filter(|length| (1..=1024).contains(length))
         .ok_or_else(|| CliError::Remote("the server did not return the OTP length".to_owned()))?;
     let otp = strongroom_kit::random::base62(length);
     let otp = otp.map_err(|error| CliError::Local(error.to_string()))?;
     print_single_field(cx, "otp", &otp)
 }
 
-/// A text alone, or as the one field of an object.
+/// Prints `text` alone in table format, and otherwise as the only field of an object.
 fn print_single_field(cx: &mut CommandContext<'_>, name: &str, text: &str) -> Result<(), CliError> {
     if cx.format == OutputFormat::Table {
         return response::print_value(cx, &Value::from(text));
@@ -167,22 +169,28 @@ fn start_generation(
 ) -> Result<(), CliError> {
     let mut body = json!({ "otp": otp, "pgp_key": pgp_key });
     if revoke_others && let Some(fields) = body.as_object_mut() {
-        // Other servers do not know it.
+        // Sent only if set, because other servers do not support this parameter.
         fields.insert("revoke_others".to_owned(), true.into());
     }
+
     let status = cx
         .api()?
         .call(Method::PUT, kind.attempt_path, Some(&body))
         .map_err(|error| error.with_context("Error initializing root generation"))?
         .unwrap_or_default();
+
     if revoke_others && status.get("revoke_others") != Some(&Value::Bool(true)) {
         return Err(CliError::Remote(
-            "This server does not support -revoke-others: cancel the generation with -cancel, and restart it without the flag".to_owned(),
+            "This server does not support -revoke-others: cancel the generation with -cancel, \
+             and restart it without the flag"
+                .to_owned(),
         ));
     }
+
     if otp.is_empty() && pgp_key.is_empty() && cx.format == OutputFormat::Table {
         cx.print_stderr(
-            "Keep the one-time password in the OTP field: the new root token cannot be\ndecoded without it.",
+            "Keep the one-time password in the OTP field: the new root token cannot be\n\
+             decoded without it.",
         );
     }
     print_status(cx, &status)
@@ -194,23 +202,27 @@ fn decode_token(cx: &mut CommandContext<'_>, encoded: String, otp: &str) -> Resu
             "Missing otp: use -otp to supply it".to_owned(),
         ));
     }
+
     let encoded = if encoded == "-" {
         cx.read_secret_from_stdin()
             .map_err(|error| CliError::Local(format!("Error reading standard input: {error}")))?
     } else {
         Zeroizing::new(encoded)
     };
+
     let decode_error =
         |reason: String| CliError::Local(format!("Error decoding root token: {reason}"));
-    // Servers leave the padding out.
+    // Servers omit the base64 padding.
     let unpadded = encoding::trimmed(&encoded).trim_end_matches('=');
     let padding = "=".repeat(unpadded.len().next_multiple_of(4) - unpadded.len());
     let masked_token = encoding::base64(&[unpadded, &padding].concat())
         .map_err(|_| decode_error("it is not valid base64".to_owned()))?;
+
     if masked_token.len() != otp.len() {
-        let (token, otp) = (masked_token.len(), otp.len());
+        let token_len = masked_token.len();
+        let otp_len = otp.len();
         return Err(decode_error(format!(
-            "the token has {token} bytes, but the one-time password has {otp}"
+            "the token has {token_len} bytes, but the one-time password has {otp_len}"
         )));
     }
     let bytes = masked_token.iter().zip(otp.bytes());
@@ -219,7 +231,7 @@ fn decode_token(cx: &mut CommandContext<'_>, encoded: String, otp: &str) -> Resu
     print_single_field(cx, "token", &token)
 }
 
-/// Gives one share to the generation in progress.
+/// Submits one share to the generation in progress.
 fn submit_share(
     cx: &mut CommandContext<'_>,
     kind: &GeneratedTokenKind,
@@ -238,6 +250,7 @@ fn submit_share(
             kind.init_command
         )));
     }
+
     let current_nonce = status.get("nonce").map_or_else(String::new, display_value);
     let will_prompt = share.is_none() && cx.can_prompt;
     if will_prompt {
@@ -246,7 +259,8 @@ fn submit_share(
     let share = cx
         .secret_or_prompt(share, "Recovery share")
         .map_err(|error| CliError::Remote(format!("Error reading recovery share: {error}")))?;
-    // Who types has just read it.
+
+    // A user who was prompted has just seen the current nonce, so -nonce is optional.
     let nonce = if will_prompt && nonce.is_empty() {
         current_nonce
     } else {
@@ -260,7 +274,7 @@ fn submit_share(
     print_status(cx, &progress)
 }
 
-/// Vault's order.
+/// The fields of the status in structured output, in Vault's order.
 const STATUS_FIELDS: &[&str] = &[
     "nonce",
     "started",
@@ -278,6 +292,7 @@ fn print_status(cx: &mut CommandContext<'_>, status: &Value) -> Result<(), CliEr
     if cx.format != OutputFormat::Table {
         return response::print_structured(cx, &OrderedObject::pick(status, STATUS_FIELDS));
     }
+
     let field = |name: &str| status.get(name).map_or_else(String::new, display_value);
     let mut rows = vec![
         ("Nonce", field("nonce")),
@@ -301,6 +316,7 @@ fn print_status(cx: &mut CommandContext<'_>, status: &Value) -> Result<(), CliEr
     if token.is_empty() {
         rows.push(("OTP Length", field("otp_length")));
     }
+
     let rows: Vec<Vec<String>> = rows
         .into_iter()
         .map(|(name, value)| vec![name.to_owned(), value])

@@ -1,13 +1,13 @@
-//! Formats HCL: two spaces of indentation, one around `=`, no two things of a block in one line, an empty line between blocks.
+//! Formats HCL: two spaces of indentation, one space around `=`, one entry of a block per line, and an empty line between blocks.
 //!
-//! Invariant: only white space changes, so that comments stay where they are and the meaning what it was.
+//! Invariant: only white space changes, so comments stay in place and the meaning is preserved.
 
 use strongroom_kit::hcl::syntax::{self, HclDialect, HclToken, SyntaxError};
 
-/// The text in its usual form.
+/// Returns the policy in its canonical layout.
 ///
 /// # Errors
-/// It is not HCL.
+/// The text is not valid HCL, or is JSON.
 pub(crate) fn format_policy(text: &str) -> Result<String, String> {
     let tokens = syntax::tokens(text.trim_start_matches('\u{feff}'), HclDialect::Policy)
         .map_err(|SyntaxError { at, what }| format!("At {}:{}: {what}", at.line, at.column))?;
@@ -20,7 +20,6 @@ pub(crate) fn format_policy(text: &str) -> Result<String, String> {
 
 fn lay_out_tokens(tokens: &[HclToken<'_>]) -> String {
     let mut text = String::new();
-    // The brackets that are open.
     let mut open_brackets: Vec<&str> = Vec::new();
     let mut previous = "";
     for token in tokens {
@@ -49,16 +48,16 @@ fn is_comment(text: &str) -> bool {
     text.starts_with(['#', '/'])
 }
 
-/// Line breaks between two tokens.
+/// The number of line breaks to write between two tokens.
 fn line_breaks_between(previous: &str, next: &HclToken<'_>, open_brackets: &[&str]) -> usize {
     let original_breaks = next.breaks_before.min(2);
-    // A line comment or a heredoc.
+    // A line comment or a heredoc must be followed by a line break.
     let ends_line = previous.starts_with(['#', '<']) || previous.starts_with("//");
     match (previous, next.text) {
         ("", _) | ("{", "}") | ("[", "]") => 0,
         (_, "}" | "]" | ",") if ends_line => 1,
         _ if ends_line => original_breaks.max(1),
-        // A comment behind something stays there.
+        // A trailing comment stays on its line.
         (_, text) if is_comment(text) && original_breaks == 0 => 0,
         ("{", _) | (_, "}") => 1,
         (_, ",") => 0,
@@ -71,7 +70,7 @@ fn line_breaks_between(previous: &str, next: &HclToken<'_>, open_brackets: &[&st
     }
 }
 
-/// Whether nothing stands between two tokens of a line.
+/// Whether two adjacent tokens on a line are written without a space.
 fn omits_space_between(previous: &str, next: &str) -> bool {
     matches!(
         (previous, next),

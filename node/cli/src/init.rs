@@ -1,4 +1,4 @@
-//! `operator init`.
+//! `operator init`: initializes a cluster and prints its key shares and root token.
 
 use clap::Args;
 use http::Method;
@@ -69,31 +69,33 @@ impl RunCommand for OperatorInitCommand {
         if self.status {
             return print_init_status(cx, &mut api);
         }
+
         if self.stored_shares.is_some_and(|shares| shares != -1) {
             cx.print_stderr("-stored-shares has no effect.\n");
         }
+
         let read_pgp_keys = |files: &[String]| match files {
             [] => Ok(Value::Null),
             files => pgp::read_public_keys(files).map(Value::from),
         };
-        let (pgp_keys, recovery_pgp_keys) = (
-            read_pgp_keys(&self.pgp_keys)?,
-            read_pgp_keys(&self.recovery_pgp_keys)?,
-        );
+        let pgp_keys = read_pgp_keys(&self.pgp_keys)?;
+        let recovery_pgp_keys = read_pgp_keys(&self.recovery_pgp_keys)?;
         let root_token_pgp_key = self.root_token_pgp_key.as_deref().map(pgp::read_public_key);
         let root_token_pgp_key = root_token_pgp_key.transpose()?.unwrap_or_default();
+
         let seal_status = api
             .get("sys/seal-status")
             .map_err(|error| error.with_context("Error initializing"))?
             .unwrap_or_default();
         let is_auto_unseal = seal_status.get("recovery_seal") == Some(&Value::Bool(true));
-        // A server that unseals itself has recovery shares, another one unseal shares.
+        // The default split applies to the recovery key with auto-unseal, and otherwise to the unseal key.
         let only_if = |applies: bool, number: u32| if applies { number } else { 0 };
         let shares = self.key_shares.unwrap_or(only_if(!is_auto_unseal, 5));
         let threshold = self.key_threshold.unwrap_or(only_if(!is_auto_unseal, 3));
         let recovery_shares = self.recovery_shares.unwrap_or(only_if(is_auto_unseal, 5));
         let has_recovery = is_auto_unseal && recovery_shares > 0;
         let recovery_threshold = self.recovery_threshold.unwrap_or(only_if(has_recovery, 3));
+
         let mut body = json!({
             "secret_shares": shares,
             "secret_threshold": threshold,
@@ -117,10 +119,12 @@ impl RunCommand for OperatorInitCommand {
         if let (Some(level), Some(body)) = (self.feature_level, body.as_object_mut()) {
             body.insert("feature_level".to_owned(), level.into());
         }
+
         let response = api
             .call(Method::PUT, "sys/init", Some(&body))
             .map_err(|error| error.with_context("Error initializing"))?
             .unwrap_or_default();
+
         if cx.format == OutputFormat::Table {
             return cx.print(&render_init_response(
                 &response,
@@ -128,6 +132,7 @@ impl RunCommand for OperatorInitCommand {
                 [recovery_shares, recovery_threshold],
             ));
         }
+
         let list = |name: &str| response.get(name).cloned().unwrap_or_else(|| json!([]));
         let mut fields = OrderedObject::default();
         fields.push("unseal_keys_b64", list("keys_base64"));
@@ -169,27 +174,32 @@ fn render_init_response(
     for (index, key) in keys("break_glass_keys_base64").iter().enumerate() {
         text.push_str(&format!("Break-glass Key {}: {key}\n", index + 1));
     }
+
     let token = response
         .get("root_token")
         .map_or_else(String::new, display_value);
     text.push_str(&format!(
         "\nInitial Root Token: {token}\n\nSuccess! Vault is initialized\n\n"
     ));
+
     if unseal_keys.is_empty() && recovery == [0, 0] {
         text.push_str(
-            "No recovery shares were generated. Generate them with \"strongroom operator rotate-keys -target=recovery -init\"\n\
+            "No recovery shares were generated. Generate them with \
+             \"strongroom operator rotate-keys -target=recovery -init\"\n\
              before the root token is lost or revoked.\n",
         );
     } else if unseal_keys.is_empty() {
         let [shares, threshold] = recovery;
         text.push_str(&format!(
-            "The recovery key is split into {shares} shares, of which any {threshold} reconstruct it.\n\
+            "The recovery key is split into {shares} shares, \
+             of which any {threshold} reconstruct it.\n\
              The shares and the root token cannot be displayed again. Give each share to a\n\
              different person, and store them separately from this cluster.\n"
         ));
     } else {
         text.push_str(&format!(
-            "The unseal key is split into {shares} shares, of which any {threshold} unseal the server.\n\
+            "The unseal key is split into {shares} shares, \
+             of which any {threshold} unseal the server.\n\
              The shares and the root token cannot be displayed again. Give each share to a\n\
              different person.\n"
         ));
@@ -197,7 +207,7 @@ fn render_init_response(
     text
 }
 
-/// Exit code 0 initialized, 2 not, 1 error.
+/// Prints whether the server is initialized. The exit code is 0 if it is, 2 if not, and 1 for an error.
 fn print_init_status(cx: &mut CommandContext<'_>, api: &mut CliClient) -> Result<(), CliError> {
     let response = match api.get("sys/init") {
         Ok(response) => response.unwrap_or_default(),
@@ -210,6 +220,7 @@ fn print_init_status(cx: &mut CommandContext<'_>, api: &mut CliClient) -> Result
             });
         }
     };
+
     let initialized = response.get("initialized") == Some(&Value::Bool(true));
     if cx.format == OutputFormat::Table {
         let negation = if initialized { "" } else { "not " };
@@ -219,6 +230,7 @@ fn print_init_status(cx: &mut CommandContext<'_>, api: &mut CliClient) -> Result
         fields.push("Initialized", initialized);
         response::print_structured(cx, &fields)?;
     }
+
     if initialized {
         Ok(())
     } else {

@@ -1,19 +1,18 @@
-//! `key=value` arguments of `write` and `kv put`.
+//! Parses the `key=value` arguments of commands such as `write` and `kv put`.
 //!
-//! `k=v`, `k=@file`, `k=-` (standard input), `@file.json`, `-` (JSON from standard input), `k=\@v` for a value that
-//! starts with an at sign. A key given twice becomes a list.
+//! The forms are `k=v`, `k=@file`, `k=-` (standard input), `@file.json`, `-` (JSON from standard input), and `k=\@v` for a value that starts with an at sign. A repeated key becomes a list.
 
 use std::io::Read;
 
 use serde_json::{Map, Value};
 
-/// Values larger than this are not taken.
+/// Maximum number of bytes read from a file or from standard input.
 const MAX_INPUT_BYTES: u64 = 64 << 20;
 
-/// The object that `args` describe.
+/// Builds the JSON object that `args` describe.
 ///
 /// # Errors
-/// A sentence for the caller, in Vault's words.
+/// An argument is malformed or its input cannot be read. The message uses Vault's wording.
 pub(crate) fn parse(args: &[String], input: &mut dyn Read) -> Result<Map<String, Value>, String> {
     let mut data = Map::new();
     let mut input = SingleUseStdin {

@@ -1,4 +1,4 @@
-//! `lease …`.
+//! The `lease` commands: look up, renew and revoke leases.
 
 use clap::{Args, Subcommand};
 use http::Method;
@@ -114,10 +114,12 @@ impl RunCommand for LeaseRevokeCommand {
                 "Force revoked any leases with prefix:",
             ),
         };
+
         let mut api = cx.api()?;
         let body = if self.force {
             cx.print_stderr(
-                "Warning! Force-removing leases can cause the server to become out of sync with\nsecret engines!",
+                "Warning! Force-removing leases can cause the server to become out of sync with\n\
+                 secret engines!",
             );
             None
         } else {
@@ -129,6 +131,7 @@ impl RunCommand for LeaseRevokeCommand {
             body.as_ref(),
         )
         .map_err(|error| error.with_context(&format!("Error revoking {subject} {id}")))?;
+
         if self.sync || self.force {
             cx.print(&format!("Success! {success_message} {id}\n"))
         } else {

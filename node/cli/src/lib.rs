@@ -1,6 +1,6 @@
-//! Internal: the commands that only call a server, and what all commands share. `node/bin` has the command table.
+//! Internal crate: the commands that only call a server, and the code that all commands share. The command table is in `node/bin`.
 //!
-//! Output is what users of Vault's and OpenBao's tools know; it was compared with the real one.
+//! The output follows that of Vault's and OpenBao's CLIs, and was compared with the real tool's.
 #![allow(missing_docs, reason = "an internal crate")]
 #![cfg_attr(
     test,

@@ -1,4 +1,4 @@
-//! `read`, `write`, `patch`, `delete`, `list` and `unwrap`: any path and any answer, as they are.
+//! The generic commands `read`, `write`, `patch`, `delete`, `list` and `unwrap`, which work on any API path without interpreting the response.
 
 use std::collections::BTreeSet;
 
@@ -16,15 +16,15 @@ use super::{
     response,
 };
 
-/// As typed, without spaces and slashes around it.
+/// Trims surrounding white space and slashes from a path.
 pub(crate) fn sanitize_path(path: &str) -> String {
     path.trim().trim_matches('/').to_owned()
 }
 
-/// 404 is no error for what only asks: `None`, unless the body has something to say.
+/// Treats a 404 response to a read or list as a success: returns its body if that has content, and otherwise `None`.
 ///
 /// # Errors
-/// Any other refusal.
+/// Any other error is passed through.
 pub(crate) fn ignore_not_found(
     outcome: Result<Option<Value>, CliRequestError>,
 ) -> Result<Option<Value>, CliRequestError> {
@@ -37,10 +37,10 @@ pub(crate) fn ignore_not_found(
     }
 }
 
-/// What `KEY=VALUE` arguments say.
+/// Parses `KEY=VALUE` arguments into a JSON object.
 ///
 /// # Errors
-/// One that says nothing.
+/// An argument is malformed or its input cannot be read.
 pub(crate) fn parse_pairs(
     cx: &mut CommandContext<'_>,
     pairs: &[String],
@@ -49,7 +49,7 @@ pub(crate) fn parse_pairs(
         .map_err(|reason| CliError::Local(format!("Failed to parse K=V data: {reason}")))
 }
 
-/// The same for a query.
+/// Parses `KEY=VALUE` arguments into query parameters.
 fn parse_query(
     cx: &mut CommandContext<'_>,
     data: &[String],
@@ -152,10 +152,10 @@ impl RunCommand for LogicalPatchCommand {
     }
 }
 
-/// Writes and says so, or prints what came back.
+/// Writes `data` to `path` and prints the result.
 ///
 /// # Errors
-/// The server refused.
+/// The request failed.
 pub(crate) fn write_and_print(
     cx: &mut CommandContext<'_>,
     api: &mut CliClient,
@@ -166,10 +166,10 @@ pub(crate) fn write_and_print(
     print_write_result(cx, path, response)
 }
 
-/// Says that something was written, or prints what came back.
+/// Prints the response to a write, or a success message if it has no body.
 ///
 /// # Errors
-/// The server refused.
+/// The request failed.
 pub(crate) fn print_write_result(
     cx: &mut CommandContext<'_>,
     path: &str,
@@ -206,10 +206,10 @@ impl RunCommand for LogicalDeleteCommand {
     }
 }
 
-/// Says that something was deleted.
+/// Prints the warnings and the success message of a delete.
 ///
 /// # Errors
-/// The server refused.
+/// The request failed.
 pub(crate) fn print_delete_result(
     cx: &mut CommandContext<'_>,
     path: &str,
@@ -267,22 +267,33 @@ impl RunCommand for LogicalListCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let path = sanitize_path(&self.path);
         let mut api = cx.api()?;
-        let detailed = self.detailed || api::bool_variable(cx.environment, "DETAILED")?;
-        list_keys(cx, &mut api, &path, self.page.into_query(), detailed)
+        let detail = if self.detailed || api::bool_variable(cx.environment, "DETAILED")? {
+            ListDetail::WithKeyInfo
+        } else {
+            ListDetail::KeysOnly
+        };
+        list_keys(cx, &mut api, &path, self.page.into_query(), detail)
     }
 }
 
-/// Lists `path`.
+/// Prints the keys under `path`.
 ///
 /// # Errors
-/// The server refused, or there is nothing.
+/// The request failed, or there are no keys.
 pub(crate) fn list(
     cx: &mut CommandContext<'_>,
     api: &mut CliClient,
     path: &str,
     query: Vec<(String, String)>,
 ) -> Result<(), CliError> {
-    list_keys(cx, api, path, query, false)
+    list_keys(cx, api, path, query, ListDetail::KeysOnly)
+}
+
+/// How much of a list response is printed.
+#[derive(Clone, Copy)]
+enum ListDetail {
+    KeysOnly,
+    WithKeyInfo,
 }
 
 fn list_keys(
@@ -290,11 +301,12 @@ fn list_keys(
     api: &mut CliClient,
     path: &str,
     mut query: Vec<(String, String)>,
-    detailed: bool,
+    detail: ListDetail,
 ) -> Result<(), CliError> {
     query.push(("list".to_owned(), "true".to_owned()));
     let response = ignore_not_found(api.call_with_query(Method::GET, path, &query))
         .map_err(|error| error.with_context(&format!("Error listing {path}")))?;
+
     let keys = response
         .as_ref()
         .and_then(|response| response.pointer("/data/keys"))
@@ -306,13 +318,18 @@ fn list_keys(
         cx.print("{}\n")?;
         return Err(CliError::ExitCode(2));
     };
-    let detailed_response = response.as_ref().filter(|_| detailed);
+
+    let detailed_response = match detail {
+        ListDetail::KeysOnly => None,
+        ListDetail::WithKeyInfo => response.as_ref(),
+    };
     if cx.format != OutputFormat::Table {
         return match detailed_response {
             Some(detailed_response) => response::print(cx, detailed_response),
             None => response::print_structured(cx, keys),
         };
     }
+
     let rows = key_rows(
         keys,
         detailed_response.and_then(|detailed_response| detailed_response.pointer("/data/key_info")),
@@ -323,7 +340,7 @@ fn list_keys(
     cx.print(&render_table(&rows))
 }
 
-/// A heading and a row for each key, with a column for each field of `key_info`.
+/// Builds the header and one row per key, with a column for each field of `key_info`.
 fn key_rows(keys: &Value, key_info: Option<&Value>) -> Vec<Vec<String>> {
     let details = key_info.and_then(Value::as_object).into_iter();
     let details = details.flat_map(Map::values).filter_map(Value::as_object);
@@ -352,7 +369,7 @@ impl RunCommand for UnwrapCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
         let body = match self.token {
-            // Nobody is logged in: the wrapping token may be used for what it wraps.
+            // Without a client token, the wrapping token authenticates the request to unwrap itself.
             Some(token) if !api.has_token() => {
                 api.set_token(Zeroizing::new(token));
                 None

@@ -1,4 +1,4 @@
-//! `login`: gets a token by one of the auth methods, and keeps it.
+//! `login`: obtains a token from an auth method and stores it.
 
 use clap::Args;
 use http::Method;
@@ -34,70 +34,101 @@ pub struct LoginCommand {
     data: Vec<String>,
 }
 
-/// What an auth method's login takes.
+/// The credentials that an auth method's login requires.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LoginCredentialKind {
-    /// A token that there is already.
+    /// An existing token.
     Token,
-    /// A name, which goes into the path, and a password.
+    /// A username, which becomes part of the path, and a password.
     Password,
-    /// A personal access token of GitHub.
+    /// A GitHub personal access token.
     GitHubToken,
-    /// What it is given.
+    /// The `K=V` arguments, sent unchanged.
     Fields,
-    /// What an identity provider says, through a browser.
+    /// A login at an identity provider, through a browser.
     Browser,
 }
 
-/// Names of parameters, and what they are.
+/// The name and description of each parameter, for `auth help`.
 type LoginParameters = &'static [(&'static str, &'static str)];
 
-/// Methods whose login is one request: type, what it takes, and its parameters.
-const LOGIN_METHODS: &[(&str, LoginCredentialKind, LoginParameters)] = &[
-    (
-        "token",
-        LoginCredentialKind::Token,
-        &[("token", "Token. Prompted for if omitted.")],
-    ),
-    (
-        "userpass",
-        LoginCredentialKind::Password,
-        PASSWORD_PARAMETERS,
-    ),
-    ("ldap", LoginCredentialKind::Password, PASSWORD_PARAMETERS),
-    ("radius", LoginCredentialKind::Password, PASSWORD_PARAMETERS),
-    (
-        "approle",
-        LoginCredentialKind::Fields,
-        &[
+/// An auth method that `login` supports.
+struct LoginMethod {
+    /// The method's type, which is also its default mount path.
+    name: &'static str,
+    credential_kind: LoginCredentialKind,
+    parameters: LoginParameters,
+}
+
+const LOGIN_METHODS: &[LoginMethod] = &[
+    LoginMethod {
+        name: "token",
+        credential_kind: LoginCredentialKind::Token,
+        parameters: &[("token", "Token. Prompted for if omitted.")],
+    },
+    LoginMethod {
+        name: "userpass",
+        credential_kind: LoginCredentialKind::Password,
+        parameters: PASSWORD_PARAMETERS,
+    },
+    LoginMethod {
+        name: "ldap",
+        credential_kind: LoginCredentialKind::Password,
+        parameters: PASSWORD_PARAMETERS,
+    },
+    LoginMethod {
+        name: "radius",
+        credential_kind: LoginCredentialKind::Password,
+        parameters: PASSWORD_PARAMETERS,
+    },
+    LoginMethod {
+        name: "approle",
+        credential_kind: LoginCredentialKind::Fields,
+        parameters: &[
             ("role_id", "Role ID."),
             ("secret_id", "Secret ID, if the role requires one."),
         ],
-    ),
-    (
-        "cert",
-        LoginCredentialKind::Fields,
-        &[(
+    },
+    LoginMethod {
+        name: "cert",
+        credential_kind: LoginCredentialKind::Fields,
+        parameters: &[(
             "name",
             "Certificate role. Defaults to the first that matches.",
         )],
-    ),
-    (
-        "github",
-        LoginCredentialKind::GitHubToken,
-        &[(
+    },
+    LoginMethod {
+        name: "github",
+        credential_kind: LoginCredentialKind::GitHubToken,
+        parameters: &[(
             "token",
             "Personal access token. Defaults to VAULT_AUTH_GITHUB_TOKEN, then to a prompt.",
         )],
-    ),
-    ("azure", LoginCredentialKind::Fields, JWT_PARAMETERS),
-    ("gcp", LoginCredentialKind::Fields, JWT_PARAMETERS),
-    ("jwt", LoginCredentialKind::Fields, JWT_PARAMETERS),
-    ("kubernetes", LoginCredentialKind::Fields, JWT_PARAMETERS),
-    (
-        "oidc",
-        LoginCredentialKind::Browser,
-        &[
+    },
+    LoginMethod {
+        name: "azure",
+        credential_kind: LoginCredentialKind::Fields,
+        parameters: JWT_PARAMETERS,
+    },
+    LoginMethod {
+        name: "gcp",
+        credential_kind: LoginCredentialKind::Fields,
+        parameters: JWT_PARAMETERS,
+    },
+    LoginMethod {
+        name: "jwt",
+        credential_kind: LoginCredentialKind::Fields,
+        parameters: JWT_PARAMETERS,
+    },
+    LoginMethod {
+        name: "kubernetes",
+        credential_kind: LoginCredentialKind::Fields,
+        parameters: JWT_PARAMETERS,
+    },
+    LoginMethod {
+        name: "oidc",
+        credential_kind: LoginCredentialKind::Browser,
+        parameters: &[
             ("role", "Role name. Defaults to the mount's default role."),
             ("port", "Local port of the callback listener [8250]."),
             (
@@ -112,7 +143,7 @@ const LOGIN_METHODS: &[(&str, LoginCredentialKind, LoginParameters)] = &[
             ),
             ("skip_browser", "Only print the login URL [false]."),
         ],
-    ),
+    },
 ];
 
 const PASSWORD_PARAMETERS: LoginParameters = &[
@@ -122,39 +153,48 @@ const PASSWORD_PARAMETERS: LoginParameters = &[
 
 const JWT_PARAMETERS: LoginParameters = &[("role", "Role name."), ("jwt", "Signed JWT.")];
 
-/// How to log in by a method; `None` if it is not known.
-pub(crate) fn usage(method: &str) -> Option<String> {
-    let (name, _, parameters) = LOGIN_METHODS.iter().find(|(name, ..)| *name == method)?;
+fn find_login_method(name: &str) -> Option<&'static LoginMethod> {
+    LOGIN_METHODS.iter().find(|method| method.name == name)
+}
+
+/// Returns the login instructions for the auth method of type `name`; `None` if it is not supported.
+pub(crate) fn usage(name: &str) -> Option<String> {
+    let method = find_login_method(name)?;
     let mut text = format!("Usage: strongroom login -method={name} [K=V...]\n\nParameters:\n");
-    for (parameter, description) in *parameters {
+    for (parameter, description) in method.parameters {
         text.push_str(&format!("  {parameter:<14}  {description}\n"));
     }
     Some(text)
 }
 
-/// There is no such method here.
+/// The error for an auth method that `login` does not support.
 pub(crate) fn unknown_method_error(method: &str) -> CliError {
     CliError::Local(format!(
-        "Unknown auth method: {method}. \"strongroom auth list\" shows the enabled ones.\nThis command does not support all of them; the HTTP API does."
+        "Unknown auth method: {method}. \"strongroom auth list\" shows the enabled ones.\n\
+         This command does not support all of them; the HTTP API does."
     ))
 }
 
-const TOKEN_STORED_MESSAGE: &str = "Success! You are now authenticated. The token below is stored in the token\nhelper, and later commands use it.";
-const TOKEN_NOT_STORED_MESSAGE: &str = "The token was not stored. To use it, set STRONGROOM_TOKEN or VAULT_TOKEN, or\nsend it with each request.";
+const TOKEN_STORED_MESSAGE: &str = "\
+    Success! You are now authenticated. The token below is stored in the token\n\
+    helper, and later commands use it.";
+const TOKEN_NOT_STORED_MESSAGE: &str = "\
+    The token was not stored. To use it, set STRONGROOM_TOKEN or VAULT_TOKEN, or\n\
+    send it with each request.";
 
 impl RunCommand for LoginCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let method = LOGIN_METHODS.iter().find(|(name, ..)| *name == self.method);
-        let (name, credential_kind, _) =
-            method.ok_or_else(|| unknown_method_error(&self.method))?;
-        let path = self.path.as_deref().unwrap_or(name);
-        let path = format!("auth/{}/login", sanitize_path(path));
+        let method =
+            find_login_method(&self.method).ok_or_else(|| unknown_method_error(&self.method))?;
+        let mount_path = self.path.as_deref().unwrap_or(method.name);
+        let path = format!("auth/{}/login", sanitize_path(mount_path));
         let should_store = !self.no_store && !self.token_only;
+
         let mut api = cx.api()?;
-        let mut response = match credential_kind {
+        let mut response = match method.credential_kind {
             LoginCredentialKind::Token => log_in_with_token(cx, &mut api, &self.data)?,
             LoginCredentialKind::Password => {
-                log_in_with_password(cx, &mut api, name, &path, &self.data)?
+                log_in_with_password(cx, &mut api, method.name, &path, &self.data)?
             }
             LoginCredentialKind::GitHubToken => {
                 log_in_with_github_token(cx, &mut api, &path, &self.data)?
@@ -170,9 +210,10 @@ impl RunCommand for LoginCommand {
             }
         };
         response = complete_mfa(cx, &mut api, response)?;
-        // With -wrap-ttl the answer is wrapped. What is to be kept is the token itself.
+
+        // With -wrap-ttl the response is wrapped. Unwrap it, so that the client token is stored and not the wrapping token.
         let wrapping_token = response.pointer("/wrap_info/token").and_then(Value::as_str);
-        if let Some(wrapping_token) = wrapping_token.filter(|_| should_store) {
+        if should_store && let Some(wrapping_token) = wrapping_token {
             api.set_token(Zeroizing::new(wrapping_token.to_owned()));
             api.disable_wrapping();
             response = api
@@ -180,6 +221,7 @@ impl RunCommand for LoginCommand {
                 .map_err(|error| error.with_context("Error authenticating"))?
                 .unwrap_or_default();
         }
+
         let token = ["/auth/client_token", "/wrap_info/token"]
             .iter()
             .find_map(|pointer| response.pointer(pointer).and_then(Value::as_str))
@@ -189,6 +231,7 @@ impl RunCommand for LoginCommand {
                 "Error authenticating: the server returned no token".to_owned(),
             ));
         };
+
         if self.token_only {
             return cx.print(&token);
         }
@@ -200,6 +243,7 @@ impl RunCommand for LoginCommand {
             })?;
             warn_if_token_variable_set(cx);
         }
+
         if self.no_print {
             return Ok(());
         }
@@ -214,8 +258,7 @@ impl RunCommand for LoginCommand {
     }
 }
 
-/// Asks for the codes of somebody's app, if the login waits for them, and goes on with it. One method of each enforcement is enough: the
-/// first is asked for.
+/// Prompts for passcodes and completes the login, if the response has an MFA requirement. One method satisfies an enforcement, so only the first method of each is prompted for.
 fn complete_mfa(
     cx: &mut CommandContext<'_>,
     api: &mut CliClient,
@@ -225,6 +268,7 @@ fn complete_mfa(
     let Some(requirement) = requirement.filter(|requirement| !requirement.is_null()) else {
         return Ok(response);
     };
+
     let enforcements = requirement
         .get("mfa_constraints")
         .and_then(Value::as_object);
@@ -234,7 +278,8 @@ fn complete_mfa(
             let field = enforcement.pointer(&format!("/any/0/{name}"));
             field.and_then(Value::as_str).unwrap_or_default()
         };
-        let (id, kind) = (text("id"), text("type"));
+        let id = text("id");
+        let kind = text("type");
         if id.is_empty() || payload.contains_key(id) {
             continue;
         }
@@ -246,6 +291,7 @@ fn complete_mfa(
             .map_err(|error| CliError::Remote(format!("Error authenticating: {error}")))?;
         payload.insert(id.to_owned(), Value::from(vec![passcode.trim()]));
     }
+
     let fields = json!({
         "mfa_request_id": requirement.get("mfa_request_id"),
         "mfa_payload": payload,
@@ -255,11 +301,12 @@ fn complete_mfa(
     Ok(response.unwrap_or_default())
 }
 
-/// A token in the environment goes before the kept one, so the login would seem to have had no effect.
+/// Warns that a token in the environment overrides the stored one, which would make the login seem to have had no effect.
 fn warn_if_token_variable_set(cx: &mut CommandContext<'_>) {
     if let Some((name, _)) = cx.environment.find_prefixed("TOKEN") {
         cx.print_stderr(&format!(
-            "WARNING! The {name} environment variable is set, and takes precedence over the\nstored token. Unset it to use the new token.\n"
+            "WARNING! The {name} environment variable is set, and takes precedence over the\n\
+             stored token. Unset it to use the new token.\n"
         ));
     }
 }
@@ -288,15 +335,19 @@ fn log_in_with_password(
 ) -> Result<Value, CliError> {
     let auth_error = |reason: &str| CliError::Remote(format!("Error authenticating: {reason}"));
     let mut fields = parse_parameters(cx, args)?;
+
     // As in Vault, only LDAP takes its defaults from the environment.
-    let environment = Some(cx.environment).filter(|_| method == "ldap");
-    let os_username = environment
-        .and_then(|variables| variables.get("LOGNAME").or_else(|| variables.get("USER")));
-    if let Some((_, password)) =
-        environment.and_then(|variables| variables.find_prefixed("LDAP_PASSWORD"))
-    {
-        fields.entry("password").or_insert(password.into());
+    let mut os_username = None;
+    if method == "ldap" {
+        let environment = cx.environment;
+        os_username = environment
+            .get("LOGNAME")
+            .or_else(|| environment.get("USER"));
+        if let Some((_, password)) = environment.find_prefixed("LDAP_PASSWORD") {
+            fields.entry("password").or_insert(password.into());
+        }
     }
+
     let username = fields.remove("username").or(os_username.map(Value::from));
     let username = username
         .as_ref()
@@ -305,6 +356,7 @@ fn log_in_with_password(
     if username.is_empty() {
         return Err(auth_error("'username' must be specified"));
     }
+
     if !fields.contains_key("password") {
         let password = cx
             .secret_or_prompt(None, "Password")
@@ -335,7 +387,7 @@ fn log_in_with_github_token(
     log_in(api, path, fields)
 }
 
-/// Looks the token up, which shows that it is one.
+/// Validates an existing token by looking it up.
 fn log_in_with_token(
     cx: &mut CommandContext<'_>,
     api: &mut CliClient,
@@ -343,7 +395,7 @@ fn log_in_with_token(
 ) -> Result<Value, CliError> {
     let argument = match args {
         [] => None,
-        // `token=…` is what the method's parameter is called.
+        // The token may also be passed as the method's `token=…` parameter.
         [arg] => Some(arg.strip_prefix("token=").unwrap_or(arg).to_owned()),
         _ => {
             return Err(CliError::Local(
@@ -351,6 +403,7 @@ fn log_in_with_token(
             ));
         }
     };
+
     let auth_error = |reason: String| CliError::Remote(format!("Error authenticating: {reason}"));
     let text = cx
         .secret_or_prompt(argument, "Token")
@@ -359,6 +412,7 @@ fn log_in_with_token(
     if token.is_empty() {
         return Err(auth_error("a token must be supplied".to_owned()));
     }
+
     api.set_token(token.clone());
     api.disable_wrapping();
     let lookup = api
@@ -371,7 +425,7 @@ fn log_in_with_token(
     ))
 }
 
-/// The lookup's answer in the form of a login's, as Vault's token method makes it.
+/// Converts the data of a token lookup into a login response, as Vault's token method does.
 fn login_response_from_lookup(token: &str, data: &Value) -> Value {
     let field = |name: &str| data.get(name).cloned().unwrap_or_default();
     let policies = field("policies");
@@ -387,6 +441,7 @@ fn login_response_from_lookup(token: &str, data: &Value) -> Value {
         })
         .cloned()
         .collect();
+
     json!({
         "request_id": "",
         "lease_id": "",

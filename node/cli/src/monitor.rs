@@ -16,7 +16,7 @@ use super::{
 };
 
 pub(super) const LOG_FORMATS: [&str; 2] = ["standard", "json"];
-/// Least time between two connections.
+/// Minimum time between two connection attempts.
 const MIN_RECONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `monitor`.
@@ -55,7 +55,7 @@ impl RunCommand for MonitorCommand {
 /// Copies the log to `sink` until `stop` is cancelled. Reconnects when a stream ends, as it does at `max_request_duration`.
 ///
 /// # Errors
-/// The server refuses or cannot be reached, or `sink` fails.
+/// The server rejects the request or cannot be reached, or writing to `sink` fails.
 pub(super) fn follow_log(
     api: &mut CliClient,
     level: &str,
@@ -73,7 +73,7 @@ pub(super) fn follow_log(
             Ok(()) => {
                 std::thread::sleep(MIN_RECONNECT_INTERVAL.saturating_sub(connected_at.elapsed()))
             }
-            // A load balancer has cut an idle stream.
+            // A load balancer has closed an idle stream: reconnect.
             Err(CliRequestError::Client {
                 source: HttpClientError::Interrupted(_),
                 ..

@@ -1,4 +1,4 @@
-//! What `secrets …` and `auth …` have in common: mounts are enabled, tuned, moved and listed in the same way.
+//! The code that the `secrets` and `auth` commands share: enabling, tuning, moving, disabling and listing mounts.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,15 +17,13 @@ use super::{
 };
 use crate::flag_values::{parse_key_value, validate_duration};
 
-/// Between two questions whether a move has ended.
+/// How often the status of a remount is polled.
 const REMOUNT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Which mounts a command is about.
+/// Whether a command acts on secrets engines or on auth methods.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MountCommandKind {
-    /// `secrets …`.
     Secrets,
-    /// `auth …`.
     Auth,
 }
 
@@ -44,7 +42,7 @@ impl MountCommandKind {
         }
     }
 
-    /// Where a mount is among all mounts.
+    /// The mount's path as `sys/mounts` and `sys/remount` expect it: with `auth/` for an auth method.
     fn qualified_path(self, path: &str) -> String {
         match self {
             Self::Auth if !path.starts_with("auth/") => format!("auth/{path}"),
@@ -156,10 +154,10 @@ pub(crate) struct EnableMountArgs {
     options: MountOptionsArgs,
 }
 
-/// Enables a mount; `more` is what only one kind of mounts has in its `config`.
+/// Enables a mount. `extra_config` holds the `config` fields that are specific to its kind.
 ///
 /// # Errors
-/// The server refused.
+/// The request failed.
 pub(crate) fn enable(
     cx: &mut CommandContext<'_>,
     kind: MountCommandKind,
@@ -182,6 +180,7 @@ pub(crate) fn enable(
         "external_entropy_access": args.external_entropy_access,
         "options": args.options.into_json(),
     });
+
     let context = match kind {
         MountCommandKind::Secrets => "Error enabling".to_owned(),
         MountCommandKind::Auth => format!("Error enabling {mount_type} auth"),
@@ -192,8 +191,9 @@ pub(crate) fn enable(
         .call(Method::POST, &endpoint, Some(&body))
         .map_err(|error| error.with_context(&context))?;
     response::print_warnings(cx, &response.unwrap_or_default());
+
     let name = kind.name();
-    // Vault's words: "the kv secrets engine", but "userpass auth method".
+    // Vault's wording: "the kv secrets engine", but "userpass auth method".
     let article = if kind == MountCommandKind::Secrets {
         "the "
     } else {
@@ -204,7 +204,7 @@ pub(crate) fn enable(
     ))
 }
 
-/// The fields of both objects.
+/// Adds the fields of `extra` to `base`.
 fn merge_objects(mut base: Value, extra: Value) -> Value {
     if let (Some(base), Value::Object(extra)) = (base.as_object_mut(), extra) {
         base.extend(extra);
@@ -226,10 +226,10 @@ pub(crate) struct TuneMountArgs {
     options: MountOptionsArgs,
 }
 
-/// Changes a mount; `more` is what only one kind of mounts has.
+/// Tunes a mount. `extra_config` holds the fields that are specific to its kind.
 ///
 /// # Errors
-/// The server refused.
+/// The request failed.
 pub(crate) fn tune(
     cx: &mut CommandContext<'_>,
     kind: MountCommandKind,
@@ -247,17 +247,18 @@ pub(crate) fn tune(
     send_tune(cx, kind, &args.path, &body)
 }
 
-/// The same with a body.
+/// Sends `body` to a mount's tune endpoint and prints the result.
 ///
 /// # Errors
-/// The server refused.
+/// The request failed.
 pub(crate) fn send_tune(
     cx: &mut CommandContext<'_>,
     kind: MountCommandKind,
     path: &str,
     body: &Value,
 ) -> Result<(), CliError> {
-    let (path, name) = (sanitize_path(path), kind.name());
+    let path = sanitize_path(path);
+    let name = kind.name();
     let endpoint = format!("sys/mounts/{}/tune", kind.qualified_path(&path));
     let response = cx
         .api()?
@@ -277,13 +278,14 @@ pub(crate) struct DisableMountArgs {
 /// Disables a mount.
 ///
 /// # Errors
-/// The server refused.
+/// The request failed.
 pub(crate) fn disable(
     cx: &mut CommandContext<'_>,
     kind: MountCommandKind,
     args: &DisableMountArgs,
 ) -> Result<(), CliError> {
-    let (path, name) = (sanitize_path(&args.path), kind.name());
+    let path = sanitize_path(&args.path);
+    let name = kind.name();
     cx.api()?
         .call(Method::DELETE, &format!("{}/{path}", kind.endpoint()), None)
         .map_err(|error| error.with_context(&format!("Error disabling {name} at {path}/")))?;
@@ -301,10 +303,10 @@ pub(crate) struct MoveMountArgs {
     destination: String,
 }
 
-/// Moves a mount, and waits until that has ended.
+/// Moves a mount, and waits for the move to finish.
 ///
 /// # Errors
-/// The server refused, or the move failed.
+/// A request or the move failed.
 pub(crate) fn remount(
     cx: &mut CommandContext<'_>,
     kind: MountCommandKind,
@@ -322,6 +324,7 @@ pub(crate) fn remount(
         )
         .map_err(|error| error.with_context(&format!("Error {operation}")))?
         .unwrap_or_default();
+
     let id = response.pointer("/data/migration_id").map(display_value);
     let Some(id) = id else {
         return cx.print(&format!("Success! Finished {operation}\n"));
@@ -337,7 +340,7 @@ pub(crate) fn remount(
     }
 }
 
-/// Each question has its deadline; how long the move takes is for the person who waits to judge.
+/// Polls until the remount has finished, and returns its status. Each request has a timeout, but the total wait is unlimited: the user decides when to give up.
 fn wait_for_remount(api: &mut CliClient, id: &str, operation: &str) -> Result<String, CliError> {
     loop {
         let response = api
@@ -355,7 +358,7 @@ fn wait_for_remount(api: &mut CliClient, id: &str, operation: &str) -> Result<St
     }
 }
 
-/// Vault's order.
+/// The fields of a mount in structured output, in Vault's order.
 const MOUNT_FIELDS: &[&str] = &[
     "uuid",
     "type",
@@ -397,7 +400,7 @@ pub(crate) struct ListMountsArgs {
 /// Lists mounts.
 ///
 /// # Errors
-/// The server refused.
+/// The request failed.
 pub(crate) fn list(
     cx: &mut CommandContext<'_>,
     kind: MountCommandKind,
@@ -414,6 +417,7 @@ pub(crate) fn list(
         .into_iter()
         .flatten()
         .collect();
+
     if cx.format != OutputFormat::Table {
         let mounts: BTreeMap<&String, OrderedObject> = mounts
             .into_iter()
@@ -421,20 +425,26 @@ pub(crate) fn list(
             .collect();
         return response::print_structured(cx, &mounts);
     }
+
     let columns = if args.detailed {
         DETAILED_COLUMNS
     } else {
         DEFAULT_COLUMNS
     };
-    let columns = columns
+    let columns: Vec<_> = columns
         .iter()
-        .filter(|column| column.2.is_none_or(|required_kind| required_kind == kind));
-    let columns: Vec<_> = columns.collect();
-    let mut rows = vec![columns.iter().map(|column| column.0.to_owned()).collect()];
+        .filter(|column| column.only_for.is_none_or(|only_for| only_for == kind))
+        .collect();
+    let mut rows = vec![
+        columns
+            .iter()
+            .map(|column| column.heading.to_owned())
+            .collect(),
+    ];
     for (path, mount) in mounts {
         let cells = columns
             .iter()
-            .map(|column| format_cell(path, mount, column.1));
+            .map(|column| format_cell(path, mount, column.pointer));
         rows.push(cells.collect());
     }
     cx.print(&render_table(&rows))
@@ -449,43 +459,57 @@ fn ordered_mount_fields(mount: &Value) -> OrderedObject {
     fields
 }
 
-/// Heading, where the value is (empty: the path of the mount), and which kind of mounts has it.
-type MountColumn = (&'static str, &'static str, Option<MountCommandKind>);
+/// A column of the table of mounts.
+struct MountColumn {
+    heading: &'static str,
+    /// A JSON pointer to the value in the mount; empty for the mount's path.
+    pointer: &'static str,
+    /// The only kind of mount that has this column; `None` if both do.
+    only_for: Option<MountCommandKind>,
+}
+
+impl MountColumn {
+    const fn new(heading: &'static str, pointer: &'static str) -> Self {
+        Self {
+            heading,
+            pointer,
+            only_for: None,
+        }
+    }
+
+    const fn only_for(mut self, kind: MountCommandKind) -> Self {
+        self.only_for = Some(kind);
+        self
+    }
+}
 
 const DEFAULT_COLUMNS: &[MountColumn] = &[
-    ("Path", "", None),
-    ("Type", "/type", None),
-    ("Accessor", "/accessor", None),
-    ("Description", "/description", None),
-    ("Version", "/plugin_version", Some(MountCommandKind::Auth)),
+    MountColumn::new("Path", ""),
+    MountColumn::new("Type", "/type"),
+    MountColumn::new("Accessor", "/accessor"),
+    MountColumn::new("Description", "/description"),
+    MountColumn::new("Version", "/plugin_version").only_for(MountCommandKind::Auth),
 ];
 
 const DETAILED_COLUMNS: &[MountColumn] = &[
-    ("Path", "", None),
-    ("Plugin", "/type", None),
-    ("Accessor", "/accessor", None),
-    ("Default TTL", "/config/default_lease_ttl", None),
-    ("Max TTL", "/config/max_lease_ttl", None),
-    (
-        "Force No Cache",
-        "/config/force_no_cache",
-        Some(MountCommandKind::Secrets),
-    ),
-    (
-        "Token Type",
-        "/config/token_type",
-        Some(MountCommandKind::Auth),
-    ),
-    ("Replication", "/local", None),
-    ("Seal Wrap", "/seal_wrap", None),
-    ("External Entropy Access", "/external_entropy_access", None),
-    ("Options", "/options", None),
-    ("Description", "/description", None),
-    ("UUID", "/uuid", None),
-    ("Version", "/plugin_version", None),
-    ("Running Version", "/running_plugin_version", None),
-    ("Running SHA256", "/running_sha256", None),
-    ("Deprecation Status", "/deprecation_status", None),
+    MountColumn::new("Path", ""),
+    MountColumn::new("Plugin", "/type"),
+    MountColumn::new("Accessor", "/accessor"),
+    MountColumn::new("Default TTL", "/config/default_lease_ttl"),
+    MountColumn::new("Max TTL", "/config/max_lease_ttl"),
+    MountColumn::new("Force No Cache", "/config/force_no_cache")
+        .only_for(MountCommandKind::Secrets),
+    MountColumn::new("Token Type", "/config/token_type").only_for(MountCommandKind::Auth),
+    MountColumn::new("Replication", "/local"),
+    MountColumn::new("Seal Wrap", "/seal_wrap"),
+    MountColumn::new("External Entropy Access", "/external_entropy_access"),
+    MountColumn::new("Options", "/options"),
+    MountColumn::new("Description", "/description"),
+    MountColumn::new("UUID", "/uuid"),
+    MountColumn::new("Version", "/plugin_version"),
+    MountColumn::new("Running Version", "/running_plugin_version"),
+    MountColumn::new("Running SHA256", "/running_sha256"),
+    MountColumn::new("Deprecation Status", "/deprecation_status"),
 ];
 
 fn format_cell(path: &str, mount: &Value, pointer: &str) -> String {
@@ -500,7 +524,7 @@ fn format_cell(path: &str, mount: &Value, pointer: &str) -> String {
                 mount.get("type").and_then(Value::as_str),
                 value.and_then(Value::as_i64),
             ) {
-                // Engines of the server itself have no leases of their own.
+                // These built-in engines issue no leases.
                 (Some("system" | "cubbyhole"), _) => String::new(),
                 (_, None | Some(0)) => "system".to_owned(),
                 (_, Some(seconds)) => seconds.to_string(),

@@ -1,4 +1,4 @@
-//! `namespace …`. Each command is about the namespaces below the one that `-namespace` names.
+//! The `namespace` commands. Each acts on the namespaces below the one that `-namespace` selects.
 
 use clap::{Args, Subcommand};
 use http::Method;
@@ -53,7 +53,7 @@ impl RunCommand for NamespaceCommand {
     }
 }
 
-/// The answer at `path` below [`NAMESPACES_PATH`]; `doing` is for the error.
+/// Sends a request to `path` below [`NAMESPACES_PATH`] and returns the response. `action`, such as "creating", is used in the error message.
 fn call_namespace_api(
     cx: &CommandContext<'_>,
     method: Method,
@@ -82,7 +82,7 @@ pub struct NamespaceCreateCommand {
 }
 
 impl NamespaceCreateCommand {
-    /// `removed` are names of custom metadata that are to go.
+    /// Builds the request body. `removed` are the custom metadata keys to remove, which are sent as null.
     fn body(&self, removed: Vec<String>) -> Value {
         let added = self
             .custom_metadata
@@ -108,15 +108,13 @@ pub struct NamespacePatchCommand {
     #[arg(long, value_name = "KEY")]
     remove_custom_metadata: Vec<String>,
     #[command(flatten)]
-    wanted: NamespaceCreateCommand,
+    namespace: NamespaceCreateCommand,
 }
 
 impl RunCommand for NamespacePatchCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let (name, body) = (
-            &self.wanted.name,
-            self.wanted.body(self.remove_custom_metadata),
-        );
+        let name = &self.namespace.name;
+        let body = self.namespace.body(self.remove_custom_metadata);
         let response = call_namespace_api(cx, Method::PATCH, name, Some(&body), "patching")?;
         response::print(cx, &response)
     }
@@ -156,6 +154,7 @@ impl RunCommand for NamespaceListCommand {
         if !self.detailed {
             return logical::list(cx, &mut api, NAMESPACES_PATH, Vec::new());
         }
+
         let query = [("list".to_owned(), "true".to_owned())];
         let response = ignore_not_found(api.call_with_query(Method::GET, NAMESPACES_PATH, &query))
             .map_err(|error| error.with_context("Error listing namespaces"))?
@@ -166,6 +165,7 @@ impl RunCommand for NamespaceListCommand {
         else {
             return Err(CliError::Remote("No namespaces found".to_owned()));
         };
+
         if cx.format != OutputFormat::Table {
             return response::print_structured(cx, key_info);
         }

@@ -1,5 +1,4 @@
-//! `login -method=oidc`: a browser logs in at the identity provider and comes back to a listener here, or another device logs in and the
-//! server is asked until it has.
+//! `login -method=oidc`. Either the identity provider redirects the browser to a local listener, or the user logs in on another device while the command polls the server.
 
 use std::{
     io::{BufRead as _, BufReader, Read as _, Write as _},
@@ -15,26 +14,26 @@ use uuid::Uuid;
 
 use super::{CliError, CommandContext, api::CliClient};
 
-/// Time for people to log in.
+/// How long the user has to complete the login in the browser.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
-/// Longest request that the browser can send here, bytes.
+/// Size limit of a request to the callback listener.
 const MAX_REQUEST_BYTES: u64 = 64 << 10;
 
 const SUCCESS_MESSAGE: &str = "Signed in. You can close this page and return to the command line.";
 
-/// Gets a token from the method at `mount`, as `auth/oidc`.
+/// Logs in at the auth method `mount`, such as `auth/oidc`, and returns the login response.
 pub(super) fn log_in(
     cx: &mut CommandContext<'_>,
     api: &mut CliClient,
     mount: &str,
     fields: &Map<String, Value>,
 ) -> Result<Value, CliError> {
-    let auth_error = |reason: &str| CliError::Remote(format!("Error authenticating: {reason}"));
     let field = |name: &str, fallback: &str| match fields.get(name) {
         Some(Value::String(text)) => text.clone(),
         Some(other) => other.to_string(),
         None => fallback.to_owned(),
     };
+
     let port = field("port", "8250");
     let host = field("callbackhost", "localhost");
     let redirect_uri = format!(
@@ -52,6 +51,7 @@ pub(super) fn log_in(
         Some(&auth_url_request),
     );
     let response = response.map_err(|error| error.with_context("Error authenticating"))?;
+
     let data = response
         .and_then(|response| response.get("data").cloned())
         .unwrap_or_default();
@@ -62,6 +62,8 @@ pub(super) fn log_in(
             "the role does not allow the redirect_uri {redirect_uri:?}"
         )));
     }
+
+    // A `state` in the response means that the login completes without the local listener.
     if !response_field("state").is_empty() {
         cx.print_stderr(&format!(
             "Complete the login at your identity provider, on any device:\n\n    {url}\n"
@@ -76,18 +78,36 @@ pub(super) fn log_in(
         let poll_request = json!({"state": response_field("state"), "client_nonce": nonce});
         return poll_until_authorized(api, mount, &poll_request, interval);
     }
+
     let listener = TcpListener::bind(format!("{}:{port}", field("listenaddress", "localhost")));
     let listener =
         listener.map_err(|error| auth_error(&format!("listening on port {port}: {error}")))?;
-    cx.print_stderr(&format!("Complete the login via your identity provider. Open the following link in your browser:\n\n    {url}\n"));
+    cx.print_stderr(&format!(
+        "Complete the login via your identity provider. \
+         Open the following link in your browser:\n\n    {url}\n"
+    ));
     if !matches!(field("skip_browser", "false").as_str(), "true" | "1") {
         open_browser(url);
     }
     cx.print_stderr("Waiting for OIDC authentication to complete...");
-    let state = query_parameter(url, "state");
+    wait_for_callback(api, mount, &listener, &query_parameter(url, "state"), nonce)
+}
+
+fn auth_error(reason: &str) -> CliError {
+    CliError::Remote(format!("Error authenticating: {reason}"))
+}
+
+/// Waits for the browser's callback for the login with `state`, forwards it to the server, and returns the login response.
+fn wait_for_callback(
+    api: &mut CliClient,
+    mount: &str,
+    listener: &TcpListener,
+    state: &str,
+    nonce: String,
+) -> Result<Value, CliError> {
     let deadline = Instant::now() + LOGIN_TIMEOUT;
-    while let Some(mut stream) = accept_before(&listener, deadline) {
-        let Some((method, mut query)) = read_callback(&mut stream, &state) else {
+    while let Some(mut stream) = accept_before(listener, deadline) {
+        let Some((method, mut query)) = read_callback(&mut stream, state) else {
             respond_to_browser(
                 stream,
                 404,
@@ -95,16 +115,18 @@ pub(super) fn log_in(
             );
             continue;
         };
+
         query.push(("client_nonce".to_owned(), nonce));
         let path = format!("{mount}/oidc/callback");
         let posted = if method == Method::POST {
             let form: Value = query.iter().cloned().collect();
-            // An ID token belongs in no URL.
+            // An ID token must never appear in a URL.
             query.retain(|(name, _)| name != "id_token");
             api.call(Method::PUT, &path, Some(&form)).map(drop)
         } else {
             Ok(())
         };
+
         let response = posted.and_then(|()| api.call_with_query(Method::GET, &path, &query));
         return match response {
             Ok(response) => {
@@ -124,7 +146,7 @@ pub(super) fn log_in(
     Err(auth_error("timed out waiting for response from provider"))
 }
 
-/// Asks until the other device has logged in.
+/// Polls the server, every `interval` seconds at first, until the user has logged in on the other device.
 fn poll_until_authorized(
     api: &mut CliClient,
     mount: &str,
@@ -146,7 +168,7 @@ fn poll_until_authorized(
     }
 }
 
-/// Has the desktop show the page. Where there is none, people open it themselves.
+/// Opens `url` in the desktop's browser. A failure is ignored, because the user can open the printed link.
 fn open_browser(url: &str) {
     let mut browser = Command::new("xdg-open");
     browser
@@ -157,7 +179,7 @@ fn open_browser(url: &str) {
     std::thread::spawn(move || browser.status());
 }
 
-/// The next connection, if one comes in time.
+/// Accepts the next connection; `None` if none arrives before `deadline`.
 fn accept_before(listener: &TcpListener, deadline: Instant) -> Option<TcpStream> {
     listener.set_nonblocking(true).ok()?;
     while Instant::now() < deadline {
@@ -171,19 +193,22 @@ fn accept_before(listener: &TcpListener, deadline: Instant) -> Option<TcpStream>
     None
 }
 
-/// What the browser brings back for the login with `state`. Any page can have it call here: what is not for this login is passed over.
+/// Reads the method and parameters of the callback for the login with `state`. Any web page can make the browser call this listener, so any other request yields `None`.
 fn read_callback(stream: &mut TcpStream, state: &str) -> Option<(Method, Vec<(String, String)>)> {
     let mut reader = BufReader::new(stream.take(MAX_REQUEST_BYTES));
     let mut line = String::new();
     reader.read_line(&mut line).ok()?;
-    // All of the head: some browsers take an answer that comes before it for an error.
-    let (mut header, mut length) = (String::new(), 0);
+
+    // Read all headers: some browsers treat a response that arrives earlier as an error.
+    let mut header = String::new();
+    let mut length = 0;
     while reader.read_line(&mut header).ok()? > 2 {
         if let Some(value) = header.to_ascii_lowercase().strip_prefix("content-length:") {
             length = value.trim().parse().ok()?;
         }
         header.clear();
     }
+
     let (method, target) = if line.starts_with("POST /oidc/callback ") {
         // The response mode `form_post`. A form is encoded like a query.
         let mut form = "?".to_owned();
@@ -196,6 +221,7 @@ fn read_callback(stream: &mut TcpStream, state: &str) -> Option<(Method, Vec<(St
             .next()?;
         (Method::GET, format!("?{query}"))
     };
+
     let names = ["state", "code", "error", "id_token"];
     let query: Vec<_> = names
         .iter()
@@ -203,10 +229,13 @@ fn read_callback(stream: &mut TcpStream, state: &str) -> Option<(Method, Vec<(St
         .map(|name| ((*name).to_owned(), query_parameter(&target, name)))
         .filter(|(_, value)| !value.is_empty())
         .collect();
-    (query_parameter(&target, "state") == state && query.len() > 1).then_some((method, query))
+    if query_parameter(&target, "state") != state || query.len() <= 1 {
+        return None;
+    }
+    Some((method, query))
 }
 
-/// A parameter of a URL's query, or nothing.
+/// The decoded value of a query parameter of `url`; empty if it is absent.
 fn query_parameter(url: &str, name: &str) -> String {
     let query = url.split_once('?').map_or("", |(_, query)| query);
     let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
@@ -223,10 +252,13 @@ fn respond_to_browser(mut stream: TcpStream, status: u16, text: &str) {
     let page =
         format!("<!doctype html><meta charset=\"utf-8\"><title>Strongroom</title><p>{text}</p>");
     let head = format!(
-        "HTTP/1.1 {status} -\r\ncontent-type: text/html; charset=utf-8\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
+        "HTTP/1.1 {status} -\r\n\
+         content-type: text/html; charset=utf-8\r\n\
+         content-length: {}\r\n\
+         connection: close\r\n\r\n",
         page.len()
     );
-    // The login does not depend on it.
+    // The login does not depend on the browser receiving this page.
     let _ = stream.write_all([head, page].concat().as_bytes());
 }
 

@@ -1,4 +1,4 @@
-//! `operator seal`, `members`, `key-status` and `rotate`.
+//! The `operator seal`, `members`, `key-status` and `rotate` commands.
 
 use clap::{Args, Subcommand};
 use http::Method;
@@ -16,7 +16,7 @@ use super::{
 #[command(args_conflicts_with_subcommands = true)]
 pub struct OperatorSealCommand {
     #[command(subcommand)]
-    instead: Option<SealKeyCommand>,
+    subcommand: Option<SealKeyCommand>,
 }
 
 /// `operator seal …`: about the key, and seals nothing.
@@ -52,7 +52,7 @@ pub(crate) enum SealKeyCommand {
 
 impl RunCommand for OperatorSealCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        match self.instead {
+        match self.subcommand {
             Some(SealKeyCommand::Rotate(command)) => return command.run(cx),
             Some(SealKeyCommand::Cancel(command)) => return command.run(cx),
             Some(SealKeyCommand::Keys(command)) => return command.run(cx),
@@ -67,7 +67,7 @@ impl RunCommand for OperatorSealCommand {
     }
 }
 
-/// Vault's order.
+/// The fields of a member in structured output, in Vault's order.
 const MEMBER_FIELDS: &[&str] = &[
     "hostname",
     "api_address",
@@ -92,12 +92,14 @@ impl RunCommand for OperatorMembersCommand {
             .get("sys/ha-status")
             .map_err(|error| error.with_context(""))?
             .unwrap_or_default();
-        // Vault's name has a capital, OpenBao's wire has none.
+
+        // Vault capitalizes this field's name; OpenBao does not.
         let nodes = ["/Nodes", "/nodes", "/data/Nodes", "/data/nodes"]
             .iter()
             .find_map(|pointer| response.pointer(pointer).and_then(Value::as_array));
         let empty = Vec::new();
         let nodes = nodes.unwrap_or(&empty);
+
         if cx.format != OutputFormat::Table {
             let nodes: Vec<OrderedObject> = nodes
                 .iter()
@@ -108,6 +110,7 @@ impl RunCommand for OperatorMembersCommand {
                 &std::collections::BTreeMap::from([("Nodes", nodes)]),
             );
         }
+
         let mut rows = vec![
             [
                 "Host Name",
@@ -184,7 +187,7 @@ impl RunCommand for SealRotateCommand {
     }
 }
 
-/// Prints the facts about the key that encrypts new values, behind `before` if they are for people.
+/// Prints the status of the barrier key that encrypts new values. `preamble` is printed first, in table format only.
 fn print_key_status(cx: &mut CommandContext<'_>, preamble: &str) -> Result<(), CliError> {
     let response = cx
         .api()?
@@ -200,13 +203,15 @@ fn print_key_status(cx: &mut CommandContext<'_>, preamble: &str) -> Result<(), C
         let fields = OrderedObject::pick(status, &["term", "install_time", "encryptions"]);
         return response::print_structured(cx, &fields);
     }
+
     let field = |name: &str| status.get(name).map_or_else(String::new, display_value);
     let installed = field("install_time");
-    // As Vault writes it: "23 Nov 26 21:41 UTC".
+    // Vault's format: "23 Nov 26 21:41 UTC".
     let installed = installed
         .parse::<jiff::Timestamp>()
         .map(|time| time.strftime("%d %b %y %H:%M UTC").to_string())
         .unwrap_or(installed);
+
     let rows = [
         ("Key Term", field("term")),
         ("Install Time", installed),

@@ -1,7 +1,6 @@
-//! Flags that commands share, and the wrappers that give them to a command.
+//! Flags that commands share, and the wrappers that add them to a command.
 //!
-//! `OnServer<WithFormat<List>>` is a command `List` that also takes the flags for reaching a server and `-format`. The wrappers put what was
-//! given into the [`CommandContext`], where the functions that connect and print find it.
+//! `WithServer<WithFormat<List>>` is a command `List` that also takes the connection flags and `-format`. The wrappers store the flags' values in the [`CommandContext`], where the functions that connect and print read them.
 
 use clap::{Args, ValueEnum};
 use serde::Serialize;
@@ -10,21 +9,21 @@ use serde_json::Value;
 use super::{CliError, CommandContext, output::OutputFormat};
 use crate::connection::ServerOptions;
 
-/// A command: the arguments it takes, and what it does with them.
+/// A command with its parsed arguments.
 pub trait RunCommand {
-    /// Whether it takes `-format=raw`.
+    /// Whether the command supports `-format=raw`.
     const HAS_RAW_FORMAT: bool = false;
 
-    /// Does it.
+    /// Executes the command.
     ///
     /// # Errors
-    /// It could not be done.
+    /// The command failed. The variant determines the exit code.
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError>;
 }
 
-/// Flags as a request's body: only those that were given, so that the server decides about the others.
+/// Serializes flags into a request body. Flags that were not set are omitted, so that the server decides their values.
 pub(crate) fn flags_to_body(flags: &impl Serialize) -> Value {
-    // Strings, numbers and lists of them under string keys always serialise.
+    // Serializing strings, numbers and lists of them under string keys cannot fail.
     let mut body = serde_json::to_value(flags).unwrap_or_default();
     if let Some(fields) = body.as_object_mut() {
         fields.retain(|_, value| match value {
@@ -46,7 +45,7 @@ pub(crate) struct DrTokenArgs {
 }
 
 impl DrTokenArgs {
-    /// The server, with this token instead of the usual one if it was given.
+    /// Creates a client that uses this token, if it is set, instead of the usual one.
     pub(crate) fn api(&self, cx: &CommandContext<'_>) -> Result<super::api::CliClient, CliError> {
         let mut api = cx.api()?;
         let token = self.dr_token.as_deref().map(str::trim);
@@ -77,7 +76,7 @@ impl<C: Args + RunCommand> RunCommand for WithServer<C> {
 /// Values of `-format`.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum OutputFormatArg {
-    // Without help of their own, so that they are shown in one line.
+    // The variants have no doc comments, so that the help lists them on one line.
     #[value(alias = "pretty")]
     Table,
     Json,

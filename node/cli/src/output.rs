@@ -1,14 +1,11 @@
-//! How results look: tables, JSON and YAML as Vault prints them.
+//! Renders results as tables, JSON and YAML, in the same layout as Vault's CLI.
 
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use serde_json::Value;
 
-/// Between two columns.
 const COLUMN_GAP: &str = "    ";
-/// For a cell with nothing in it.
 const EMPTY_CELL: &str = "n/a";
 
-/// A form of output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OutputFormat {
     Table,
@@ -16,22 +13,22 @@ pub enum OutputFormat {
     Yaml,
 }
 
-/// A JSON object that keeps the order it was made in.
+/// A JSON object that preserves insertion order.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct OrderedObject(pub(crate) Vec<(String, OrderedValue)>);
 
-/// A field of an [`Ordered`]: any JSON, or another one that keeps its order.
+/// The value of a field of an [`OrderedObject`].
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(untagged)]
 pub(crate) enum OrderedValue {
-    /// Sorted, as Go prints maps.
+    /// Objects have sorted keys, as Go prints maps.
     Plain(Value),
-    /// In its own order, as Go prints structures.
+    /// Keys are in insertion order, as Go prints structs.
     Ordered(OrderedObject),
 }
 
 impl OrderedObject {
-    /// The fields `names` of `object` in this order, absent ones left out.
+    /// Copies the fields `names` of `object` in that order, omitting absent ones.
     pub(crate) fn pick(object: &Value, names: &[&str]) -> Self {
         let fields = names.iter().filter_map(|name| {
             let value = object.get(name)?;
@@ -40,18 +37,17 @@ impl OrderedObject {
         Self(fields.collect())
     }
 
-    /// Adds a field.
     pub(crate) fn push(&mut self, name: &str, value: impl Into<Value>) {
         self.0
             .push((name.to_owned(), OrderedValue::Plain(value.into())));
     }
 
-    /// Adds a field that keeps its order.
+    /// Appends a nested object that preserves its order.
     pub(crate) fn push_ordered(&mut self, name: &str, value: OrderedObject) {
         self.0.push((name.to_owned(), OrderedValue::Ordered(value)));
     }
 
-    /// Puts the fields of the object `name`, if it is one, into the order of `names`.
+    /// If the field `name` is an object, reduces it to the fields `names`, in that order.
     pub(crate) fn reorder_nested(&mut self, name: &str, names: &[&str]) {
         for (field, node) in &mut self.0 {
             if let OrderedValue::Plain(value) = node
@@ -74,14 +70,14 @@ impl Serialize for OrderedObject {
     }
 }
 
-/// `value` as JSON or YAML, with a line break at the end.
+/// Renders `value` as JSON or YAML, with a trailing newline.
 pub(crate) fn render_structured<T: Serialize>(value: &T, format: OutputFormat) -> String {
-    // Serialising what came from JSON, or strings under string keys, cannot fail.
+    // Serializing parsed JSON, or strings under string keys, cannot fail.
     match format {
         OutputFormat::Yaml => {
             let mut text = String::new();
             let tree = serde_json::to_value(value).unwrap_or_default();
-            write_yaml(&tree, 0, false, &mut text);
+            write_yaml(&tree, 0, YamlPosition::LineStart, &mut text);
             text
         }
         OutputFormat::Json | OutputFormat::Table => {
@@ -92,7 +88,7 @@ pub(crate) fn render_structured<T: Serialize>(value: &T, format: OutputFormat) -
     }
 }
 
-/// Rows under a heading: the first row names the columns.
+/// Renders a table. The first row is the header, which is underlined.
 pub fn render_table(rows: &[Vec<String>]) -> String {
     let Some(header) = rows.first() else {
         return String::new();
@@ -106,7 +102,7 @@ pub fn render_table(rows: &[Vec<String>]) -> String {
     render_columns(&all_rows)
 }
 
-/// Rows in columns, no heading.
+/// Renders rows in aligned columns, without a header.
 pub(crate) fn render_columns(rows: &[Vec<String>]) -> String {
     let cell = |text: &str| {
         if text.is_empty() {
@@ -119,6 +115,7 @@ pub(crate) fn render_columns(rows: &[Vec<String>]) -> String {
         .iter()
         .map(|row| row.iter().map(|text| cell(text)).collect())
         .collect();
+
     let width = |column: usize| {
         rows.iter()
             .filter_map(|row| row.get(column))
@@ -128,6 +125,7 @@ pub(crate) fn render_columns(rows: &[Vec<String>]) -> String {
     };
     let column_count = rows.iter().map(Vec::len).max().unwrap_or(0);
     let widths: Vec<usize> = (0..column_count).map(width).collect();
+
     let mut text = String::new();
     for row in &rows {
         let padded: Vec<String> = row
@@ -141,7 +139,7 @@ pub(crate) fn render_columns(rows: &[Vec<String>]) -> String {
     text
 }
 
-/// Two columns under `Key` and `Value`.
+/// Renders a table with the columns `Key` and `Value`.
 pub fn render_key_values(pairs: &[(String, String)]) -> String {
     let mut rows = vec![vec!["Key".to_owned(), "Value".to_owned()]];
     rows.extend(
@@ -152,7 +150,7 @@ pub fn render_key_values(pairs: &[(String, String)]) -> String {
     render_table(&rows)
 }
 
-/// A heading between equal signs, about as wide as `width` characters.
+/// Renders a heading between equal signs, about `width` characters wide.
 pub(crate) fn render_heading(title: &str, width: usize) -> String {
     let signs = match width.checked_sub(title.chars().count() + 2) {
         None | Some(0) => 4,
@@ -186,7 +184,7 @@ pub fn display_value(value: &Value) -> String {
     }
 }
 
-/// Seconds as Vault shows them: `768h`, `1h30m`, `45s`, `0s`.
+/// Formats seconds as Vault does: `768h`, `1h30m`, `45s`, `0s`.
 pub(crate) fn format_seconds(seconds: i64) -> String {
     if seconds <= 0 {
         return "0s".to_owned();
@@ -196,7 +194,7 @@ pub(crate) fn format_seconds(seconds: i64) -> String {
         (seconds / 60 % 60, "m"),
         (seconds % 60, "s"),
     ];
-    // Zeros in front and at the end are left out, in between they stay.
+    // Leading and trailing zero units are omitted; one in the middle is not.
     let first = parts.iter().position(|(n, _)| *n != 0).unwrap_or(2);
     let last = parts.iter().rposition(|(n, _)| *n != 0).unwrap_or(2);
     parts
@@ -207,15 +205,23 @@ pub(crate) fn format_seconds(seconds: i64) -> String {
         .collect()
 }
 
-/// Block-style YAML. `in_list`: the first line continues a dash.
-fn write_yaml(value: &Value, depth: usize, in_list: bool, text: &mut String) {
+/// Where the first line of a YAML value begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum YamlPosition {
+    LineStart,
+    /// After the dash of a list item, where the indentation is already written.
+    AfterDash,
+}
+
+/// Appends `value` to `text` as block-style YAML.
+fn write_yaml(value: &Value, depth: usize, position: YamlPosition, text: &mut String) {
     let indent = "  ".repeat(depth);
     match value {
         Value::Object(fields) if !fields.is_empty() => {
             let mut fields: Vec<(&String, &Value)> = fields.iter().collect();
             fields.sort_by_key(|(name, _)| *name);
             for (index, (name, value)) in fields.into_iter().enumerate() {
-                if index > 0 || !in_list {
+                if index > 0 || position == YamlPosition::LineStart {
                     text.push_str(&indent);
                 }
                 text.push_str(&yaml_string(name));
@@ -225,11 +231,11 @@ fn write_yaml(value: &Value, depth: usize, in_list: bool, text: &mut String) {
         }
         Value::Array(items) if !items.is_empty() => {
             for (index, item) in items.iter().enumerate() {
-                if index > 0 || !in_list {
+                if index > 0 || position == YamlPosition::LineStart {
                     text.push_str(&indent);
                 }
                 text.push_str("- ");
-                write_yaml(item, depth + 1, true, text);
+                write_yaml(item, depth + 1, YamlPosition::AfterDash, text);
             }
         }
         Value::Null
@@ -248,12 +254,12 @@ fn write_yaml_field_value(value: &Value, depth: usize, text: &mut String) {
     match value {
         Value::Object(fields) if !fields.is_empty() => {
             text.push('\n');
-            write_yaml(value, depth + 1, false, text);
+            write_yaml(value, depth + 1, YamlPosition::LineStart, text);
         }
-        // As Go's encoder does, a list under a key is not indented further.
+        // As in Go's encoder, a list under a key is not indented further.
         Value::Array(items) if !items.is_empty() => {
             text.push('\n');
-            write_yaml(value, depth, false, text);
+            write_yaml(value, depth, YamlPosition::LineStart, text);
         }
         Value::Null
         | Value::Bool(_)
@@ -279,7 +285,7 @@ fn yaml_scalar(value: &Value) -> String {
     }
 }
 
-/// Bare only when no reader could take it for anything else; else in JSON's quotes, which YAML reads as such.
+/// Leaves a string unquoted only if no YAML parser could read it as anything else. Otherwise uses JSON quoting, which is valid YAML.
 fn yaml_string(text: &str) -> String {
     let starts_plain = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/');
     let all_plain = text

@@ -1,4 +1,4 @@
-//! Public PGP keys in files, as servers take them: binary, in base64.
+//! Reads PGP public keys from files, and converts them to the form that servers expect: the binary key in base64.
 
 use std::{fs, io::Read as _, path::Path};
 
@@ -7,28 +7,31 @@ use strongroom_kit::encoding;
 
 use super::CliError;
 
-/// Longest file, bytes.
+/// Maximum number of bytes read from a key file.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// The keys in `files`, in their order.
+/// Reads the key in each of `files`, in order.
 pub(crate) fn read_public_keys(files: &[String]) -> Result<Vec<String>, CliError> {
     files.iter().map(|file| read_public_key(file)).collect()
 }
 
-/// The key in `file`: binary, armored, or in base64 already.
+/// Reads a binary, ASCII-armored or base64 key from `file`, and returns it in base64.
 pub(crate) fn read_public_key(file: &str) -> Result<String, CliError> {
     let key_error =
         |reason: &str| CliError::Local(format!("Error reading the PGP key {file}: {reason}"));
     if let Some(name) = file.strip_prefix("keybase:") {
         return Err(CliError::Local(format!(
-            "Keybase lookups are not supported. Get the public key from {name}, verify its fingerprint with {name}, and pass it as a file"
+            "Keybase lookups are not supported. Get the public key from {name}, \
+             verify its fingerprint with {name}, and pass it as a file"
         )));
     }
+
     let mut content = Vec::new();
     let opened = fs::File::open(Path::new(file));
     opened
         .and_then(|opened| opened.take(MAX_FILE_BYTES).read_to_end(&mut content))
         .map_err(|error| key_error(&error.to_string()))?;
+
     let Ok(text) = std::str::from_utf8(&content) else {
         return Ok(BASE64.encode(content));
     };
@@ -44,7 +47,7 @@ pub(crate) fn read_public_key(file: &str) -> Result<String, CliError> {
     }
 }
 
-/// What stands between the headers and the checksum.
+/// The base64 data of an ASCII-armored key, between the headers and the checksum.
 fn armored_body(text: &str) -> Option<String> {
     let (_, inside) = text.split_once("-----BEGIN PGP PUBLIC KEY BLOCK-----")?;
     let (inside, _) = inside.split_once("-----END")?;

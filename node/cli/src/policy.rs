@@ -1,4 +1,4 @@
-//! `policy …`.
+//! The `policy` commands, which manage ACL policies.
 
 use std::{
     fs,
@@ -20,7 +20,7 @@ use super::{
     response,
 };
 
-/// Largest policy taken, bytes.
+/// Maximum number of bytes read from a policy file or standard input.
 const MAX_POLICY_BYTES: u64 = 4 << 20;
 
 /// `policy …`.
@@ -55,7 +55,7 @@ impl RunCommand for PolicyCommand {
     }
 }
 
-/// The server keeps names in lower case.
+/// Returns a policy's name in lowercase, as the server stores it, and its API path.
 fn name_and_path(name: &str) -> (String, String) {
     let name = name.trim().fold_if_unambiguous();
     let path = format!("sys/policies/acl/{name}");
@@ -119,11 +119,10 @@ impl RunCommand for PolicyReadCommand {
             .map_err(|error| error.with_context(&format!("Error reading policy named {name}")))?;
         let rules = response
             .as_ref()
-            .and_then(|response| response.pointer("/data/policy"));
-        let rules = rules
+            .and_then(|response| response.pointer("/data/policy"))
             .and_then(Value::as_str)
-            .filter(|rules| !rules.is_empty());
-        let rules = rules.ok_or_else(|| CliError::Remote(format!("No policy named: {name}")))?;
+            .filter(|rules| !rules.is_empty())
+            .ok_or_else(|| CliError::Remote(format!("No policy named: {name}")))?;
         if cx.format == OutputFormat::Table {
             return cx.print(&format!("{}\n", rules.trim()));
         }
@@ -158,6 +157,7 @@ impl RunCommand for PolicyWriteCommand {
             let file = self.file.display();
             CliError::Remote(format!("Error opening policy file: {file}: {error}"))
         })?;
+
         if name != self.name {
             cx.print_stderr(&format!(
                 "Policy name was converted from {:?} to {name:?}",

@@ -1,18 +1,23 @@
-//! Progress on standard error: one line for each stage on a terminal, and occasional lines elsewhere.
+//! Prints progress on standard error: one updating line for each stage on a terminal, and periodic lines otherwise.
 
 use std::{
     io::{IsTerminal as _, Write},
     time::{Duration, Instant},
 };
 
-/// Between two lines that are not overwritten.
+/// Minimum time between two lines of a stage when the output is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
+
+struct PrintedProgress {
+    stage: &'static str,
+    percent: u64,
+    printed_at: Instant,
+}
 
 pub struct ProgressPrinter<'a> {
     out: &'a mut dyn Write,
     is_terminal: bool,
-    /// The last stage and percentage, and when they were shown.
-    last_printed: Option<(&'static str, u64, Instant)>,
+    last_printed: Option<PrintedProgress>,
     /// The cursor is at the end of a line of progress.
     is_line_open: bool,
 }
@@ -27,23 +32,29 @@ impl<'a> ProgressPrinter<'a> {
         }
     }
 
-    /// Cheap unless the percentage has changed.
+    /// Reports the progress of a stage. Cheap to call often, because it prints only when the percentage has changed.
     pub fn update(&mut self, stage: &'static str, done: u64, total: u64) {
         let percent = done.saturating_mul(100).checked_div(total);
         let percent = percent.unwrap_or(100).min(100);
-        match self.last_printed {
-            Some((last_stage, last_percent, printed_at)) if last_stage == stage => {
-                let is_due =
-                    self.is_terminal || percent == 100 || printed_at.elapsed() >= LINE_INTERVAL;
-                if last_percent == percent || !is_due {
+        match &self.last_printed {
+            Some(last) if last.stage == stage => {
+                let is_due = self.is_terminal
+                    || percent == 100
+                    || last.printed_at.elapsed() >= LINE_INTERVAL;
+                if last.percent == percent || !is_due {
                     return;
                 }
             }
             Some(_) | None => self.end_line(),
         }
-        self.last_printed = Some((stage, percent, Instant::now()));
+
+        self.last_printed = Some(PrintedProgress {
+            stage,
+            percent,
+            printed_at: Instant::now(),
+        });
         let line_start = if self.is_terminal { "\r" } else { "" };
-        // A command does not fail because nobody reads this.
+        // A failure to print progress must not fail the command.
         let _ = write!(self.out, "{line_start}{stage}: {percent}%");
         self.is_line_open = true;
         if !self.is_terminal || percent == 100 {

@@ -1,4 +1,4 @@
-//! `operator raft …`: who is in the cluster; and `operator step-down`.
+//! The `operator raft` commands, which manage cluster membership, and `operator step-down`.
 
 use clap::{Args, Subcommand};
 use http::Method;
@@ -81,7 +81,7 @@ impl RunCommand for OperatorStepDownCommand {
         let successor = self.to.filter(|name| !name.is_empty());
         let body = successor.map(|name| json!({ "to": name }));
         let mut api = cx.api()?;
-        // Once is what was asked for: a second one would take leadership from the next leader.
+        // A retry could make the next leader step down as well.
         api.disable_retries();
         api.call(Method::PUT, "sys/step-down", body.as_ref())
             .map_err(|error| error.with_context("Error stepping down"))?;
@@ -183,6 +183,7 @@ impl RunCommand for RaftListPeersCommand {
         if cx.format != OutputFormat::Table {
             return response::print(cx, &response);
         }
+
         let mut rows = vec![
             ["Node", "Address", "State", "Voter"]
                 .map(str::to_owned)
@@ -250,6 +251,7 @@ impl RunCommand for RaftJoinCommand {
             "retry": self.retry,
             "non_voter": self.non_voter,
         });
+
         let response = cx
             .api()?
             .call(Method::POST, "sys/storage/raft/join", Some(&body))
@@ -265,7 +267,7 @@ impl RunCommand for RaftJoinCommand {
     }
 }
 
-/// PEM text as it is, or the content of the file behind an at sign.
+/// Returns the argument itself, or the content of the file if it has the form `@FILE`.
 fn read_pem_argument(text: String) -> Result<String, CliError> {
     let Some(path) = text.strip_prefix('@') else {
         return Ok(text);

@@ -1,6 +1,6 @@
-//! `operator rotate-keys` and the older `operator rekey`: new shares out of old ones.
+//! `operator rotate-keys` and the older `operator rekey`: replace key shares, authorized by the existing ones.
 //!
-//! Both do the same, at paths of different ages, so that each works with the servers that it is known from.
+//! Both commands do the same, at the newer and the older API paths, so that each works with the servers whose own CLI has it.
 
 use clap::{Args, ValueEnum};
 use http::Method;
@@ -18,50 +18,50 @@ use super::{
 #[derive(Args)]
 pub struct OperatorRotateKeysCommand {
     #[command(flatten)]
-    wanted: RekeyArgs,
+    args: RekeyArgs,
 }
 
 /// `operator rekey`.
 #[derive(Args)]
 pub struct OperatorRekeyCommand {
     #[command(flatten)]
-    wanted: RekeyArgs,
+    args: RekeyArgs,
 }
 
 impl RunCommand for OperatorRotateKeysCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let path_prefix = match self.wanted.target {
+        let path_prefix = match self.args.target {
             RekeyTargetArg::Barrier => "sys/rotate/root/",
             RekeyTargetArg::Recovery => "sys/rotate/recovery/",
         };
         let backup_path = format!("{path_prefix}backup");
         let flavor = RekeyFlavor {
-            command: self.wanted.command_with_target("rotate-keys"),
+            command: self.args.command_with_target("rotate-keys"),
             operation_noun: "rotation",
             operation_verb: "rotation",
             path_prefix,
             backup_path,
         };
-        self.wanted.run(cx, &flavor)
+        self.args.run(cx, &flavor)
     }
 }
 
 impl RunCommand for OperatorRekeyCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let (path_prefix, backup_path) = match self.wanted.target {
+        let (path_prefix, backup_path) = match self.args.target {
             RekeyTargetArg::Barrier => ("sys/rekey/", "sys/rekey/backup"),
             RekeyTargetArg::Recovery => {
                 ("sys/rekey-recovery-key/", "sys/rekey/recovery-key-backup")
             }
         };
         let flavor = RekeyFlavor {
-            command: self.wanted.command_with_target("rekey"),
+            command: self.args.command_with_target("rekey"),
             operation_noun: "rekey",
             operation_verb: "rekeying",
             path_prefix,
             backup_path: backup_path.to_owned(),
         };
-        self.wanted.run(cx, &flavor)
+        self.args.run(cx, &flavor)
     }
 }
 
@@ -117,9 +117,9 @@ struct RekeyArgs {
     share: Option<String>,
 }
 
-/// What the two commands call things, and where they ask.
+/// The wording and API paths in which `rotate-keys` and `rekey` differ.
 struct RekeyFlavor {
-    /// As it is typed.
+    /// The command as the user types it after `operator`, for messages.
     command: String,
     operation_noun: &'static str,
     operation_verb: &'static str,
@@ -133,7 +133,16 @@ impl RekeyFlavor {
     }
 }
 
-/// The fields of an answer, wherever they stand in it.
+/// The step of a rekey that a request concerns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RekeyPhase {
+    /// Existing shares are submitted to authorize the rekey.
+    Authorization,
+    /// New shares are submitted to prove that they were received.
+    Verification,
+}
+
+/// Returns the object under `data`, or the whole response if there is none.
 fn response_data(response: Option<Value>) -> Value {
     let mut response = response.unwrap_or_default();
     match response.get_mut("data") {
@@ -147,6 +156,15 @@ impl RekeyArgs {
         match self.target {
             RekeyTargetArg::Barrier => name.to_owned(),
             RekeyTargetArg::Recovery => format!("{name} -target=recovery"),
+        }
+    }
+
+    /// The phase that `-verify` selects when it is used without `-init`.
+    fn phase(&self) -> RekeyPhase {
+        if self.verify {
+            RekeyPhase::Verification
+        } else {
+            RekeyPhase::Authorization
         }
     }
 
@@ -168,23 +186,27 @@ impl RekeyArgs {
                 .unwrap_or_default();
             return response::print(cx, &backed_up_shares);
         }
+
         if self.cancel {
             return self.cancel(cx, flavor);
         }
         if self.init {
             return self.start(cx, flavor);
         }
+
         let mut api = cx.api()?;
         if self.status {
-            let status = read_status(&mut api, flavor, self.verify)?;
-            return print_status(cx, &status, self.verify);
+            let status = read_status(&mut api, flavor, self.phase())?;
+            return print_status(cx, &status, self.phase());
         }
         self.submit_share(cx, api, flavor)
     }
 
     fn cancel(&self, cx: &mut CommandContext<'_>, flavor: &RekeyFlavor) -> Result<(), CliError> {
-        let endpoint = if self.verify { "verify" } else { "init" };
-        let nonce = self.nonce.as_ref().filter(|_| !self.verify);
+        let (endpoint, nonce) = match self.phase() {
+            RekeyPhase::Authorization => ("init", self.nonce.as_ref()),
+            RekeyPhase::Verification => ("verify", None),
+        };
         let body = nonce.map(|nonce| json!({ "nonce": nonce }));
         let canceled = cx.api()?.call(
             Method::DELETE,
@@ -194,13 +216,18 @@ impl RekeyArgs {
         canceled.map_err(|error| {
             error.with_context(&format!("Error canceling {}", flavor.operation_verb))
         })?;
+
         cx.print(&if self.verify {
             format!(
-                "Success! Discarded the shares provided for verification. The {} continues with a new verification nonce.\n",
+                "Success! Discarded the shares provided for verification. \
+                 The {} continues with a new verification nonce.\n",
                 flavor.operation_noun
             )
         } else {
-            format!("Success! Canceled {} (if it was started)\n", flavor.operation_verb)
+            format!(
+                "Success! Canceled {} (if it was started)\n",
+                flavor.operation_verb
+            )
         })
     }
 
@@ -219,33 +246,37 @@ impl RekeyArgs {
                 error.with_context(&format!("Error initializing {}", flavor.operation_verb))
             })?;
         let response = response_data(response);
-        // For a root key, of which nobody gets a share, the server says 1.
+
+        // The server reports n = 1 for a root key, which has no shares.
         let issues_shares =
             self.target == RekeyTargetArg::Recovery || response.get("n") != Some(&json!(1));
         if issues_shares && !self.verify && cx.format == OutputFormat::Table {
             cx.print_stderr(
-                "WARNING! The old shares become invalid as soon as the new ones are issued. If that response is lost, no valid shares \
-                 remain.\n\
-                 To keep the old shares valid until the new ones are verified, cancel this operation and start it again with -verify.\n",
+                "WARNING! The old shares become invalid as soon as the new ones are issued. \
+                 If that response is lost, no valid shares remain.\n\
+                 To keep the old shares valid until the new ones are verified, \
+                 cancel this operation and start it again with -verify.\n",
             );
         }
+
         if response.get("complete") == Some(&Value::Bool(true)) {
             return print_new_shares(cx, &response, flavor);
         }
-        print_status(cx, &response, false)
+        print_status(cx, &response, RekeyPhase::Authorization)
     }
 
-    /// Gives one share: an old one, or to verify a new one.
+    /// Submits one share: an existing one, or a new one during verification.
     fn submit_share(
         self,
         cx: &mut CommandContext<'_>,
         mut api: CliClient,
         flavor: &RekeyFlavor,
     ) -> Result<(), CliError> {
+        let phase = self.phase();
         let status = if api.preview_only {
             Value::Null
         } else {
-            read_status(&mut api, flavor, self.verify)?
+            read_status(&mut api, flavor, phase)?
         };
         if status.get("started") == Some(&Value::Bool(false)) {
             return Err(CliError::Local(format!(
@@ -253,6 +284,7 @@ impl RekeyArgs {
                 flavor.operation_noun, flavor.command
             )));
         }
+
         let current_nonce = status.get("nonce").map_or_else(String::new, display_value);
         let will_prompt = self.share.is_none() && cx.can_prompt;
         if will_prompt {
@@ -261,7 +293,8 @@ impl RekeyArgs {
         let share = cx
             .secret_or_prompt(self.share, if self.verify { "New share" } else { "Share" })
             .map_err(|error| CliError::Remote(format!("Error reading the share: {error}")))?;
-        // Who types has just read it.
+
+        // A user who was prompted has just seen the current nonce, so -nonce is optional.
         let nonce = self.nonce.unwrap_or_default();
         let nonce = if will_prompt && nonce.is_empty() {
             current_nonce
@@ -275,8 +308,9 @@ impl RekeyArgs {
             .map_err(|error| error.with_context("Error posting the share"))?;
         let response = response_data(response);
         if response.get("complete") != Some(&Value::Bool(true)) {
-            return print_status(cx, &response, self.verify);
+            return print_status(cx, &response, phase);
         }
+
         let warnings = response.get("warnings").and_then(Value::as_array);
         for warning in warnings.into_iter().flatten() {
             cx.print_stderr(&format!("WARNING! {}", display_value(warning)));
@@ -291,7 +325,8 @@ impl RekeyArgs {
             );
         }
         cx.print(&format!(
-            "Success! The {} is complete: the new shares are valid, and the old ones are invalid.\n",
+            "Success! The {} is complete: \
+             the new shares are valid, and the old ones are invalid.\n",
             flavor.operation_noun
         ))
     }
@@ -300,9 +335,12 @@ impl RekeyArgs {
 fn read_status(
     api: &mut CliClient,
     flavor: &RekeyFlavor,
-    is_verification: bool,
+    phase: RekeyPhase,
 ) -> Result<Value, CliError> {
-    let endpoint = if is_verification { "verify" } else { "init" };
+    let endpoint = match phase {
+        RekeyPhase::Authorization => "init",
+        RekeyPhase::Verification => "verify",
+    };
     let status = api.get(&flavor.endpoint_path(endpoint));
     let status = status.map_err(|error| {
         error.with_context(&format!("Error getting {} status", flavor.operation_noun))
@@ -310,7 +348,7 @@ fn read_status(
     Ok(response_data(status))
 }
 
-/// Vault's order.
+/// The fields of the status in structured output, in Vault's order.
 const STATUS_FIELDS: &[&str] = &[
     "nonce",
     "started",
@@ -323,7 +361,7 @@ const STATUS_FIELDS: &[&str] = &[
     "verification_required",
     "verification_nonce",
 ];
-/// The same of what the last share brings.
+/// The fields of the response to the last share in structured output, in Vault's order.
 const NEW_SHARES_FIELDS: &[&str] = &[
     "nonce",
     "complete",
@@ -335,19 +373,22 @@ const NEW_SHARES_FIELDS: &[&str] = &[
     "verification_nonce",
 ];
 
-/// How far it is.
+/// Prints the progress of a rekey or of its verification.
 fn print_status(
     cx: &mut CommandContext<'_>,
     status: &Value,
-    is_verification: bool,
+    phase: RekeyPhase,
 ) -> Result<(), CliError> {
     if cx.format != OutputFormat::Table {
         return response::print_structured(cx, &OrderedObject::pick(status, STATUS_FIELDS));
     }
+
+    let is_verification = phase == RekeyPhase::Verification;
     let field = |name: &str| status.get(name).map_or_else(String::new, display_value);
     let is_true = |name: &str| status.get(name) == Some(&Value::Bool(true));
     let mut rows = Vec::new();
     let mut row = |name: &str, value: String| rows.push((name.to_owned(), value));
+
     if !is_verification {
         row("Nonce", field("nonce"));
     }
@@ -378,7 +419,7 @@ fn print_status(
     cx.print(&render_key_values(&rows))
 }
 
-/// The new shares, this once.
+/// Prints the new shares, which the server returns only once.
 fn print_new_shares(
     cx: &mut CommandContext<'_>,
     response: &Value,
@@ -387,15 +428,18 @@ fn print_new_shares(
     if cx.format != OutputFormat::Table {
         return response::print_structured(cx, &OrderedObject::pick(response, NEW_SHARES_FIELDS));
     }
+
     let list = |name: &str| -> Vec<String> {
         let list = response.get(name).and_then(Value::as_array);
         list.into_iter().flatten().map(display_value).collect()
     };
     let field = |name: &str| response.get(name).map_or_else(String::new, display_value);
-    let (keys, fingerprints) = (list("keys_base64"), list("pgp_fingerprints"));
+    let keys = list("keys_base64");
+    let fingerprints = list("pgp_fingerprints");
     if keys.is_empty() {
         return cx.print("Success! The root key was replaced. It has no shares.\n");
     }
+
     let mut text = "\n".to_owned();
     for (index, key) in keys.iter().enumerate() {
         match fingerprints.get(index) {
@@ -409,23 +453,30 @@ fn print_new_shares(
         }
     }
     text.push_str(&format!("\nOperation nonce: {}\n\n", field("nonce")));
+
     if response.get("backup") == Some(&Value::Bool(true)) {
         text.push_str(&format!(
-            "The server has stored a backup of these encrypted shares. Print it with \"strongroom operator {0} -backup-retrieve\",\n\
+            "The server has stored a backup of these encrypted shares. \
+             Print it with \"strongroom operator {0} -backup-retrieve\",\n\
              or delete it with \"strongroom operator {0} -backup-delete\".\n\n",
             flavor.command
         ));
     }
-    let (shares, nonce) = (keys.len(), field("verification_nonce"));
+
+    let shares = keys.len();
+    let nonce = field("verification_nonce");
     if nonce.is_empty() {
         text.push_str(&format!(
-            "These {shares} shares are valid from now on, and the old ones are invalid. They cannot be displayed again. Give each share\n\
+            "These {shares} shares are valid from now on, and the old ones are invalid. \
+             They cannot be displayed again. Give each share\n\
              to a different person.\n"
         ));
     } else {
         text.push_str(&format!(
-            "These {shares} shares are NOT valid yet: keep the old ones. Give each share to a different person.\n\
-             The new shares replace the old ones when a threshold of them has been verified with:\n\n  \
+            "These {shares} shares are NOT valid yet: keep the old ones. \
+             Give each share to a different person.\n\
+             The new shares replace the old ones \
+             when a threshold of them has been verified with:\n\n  \
              strongroom operator {} -verify -nonce={nonce}\n",
             flavor.command
         ));

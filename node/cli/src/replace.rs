@@ -1,11 +1,10 @@
-//! `operator replace`: new machines take the place of old ones while the cluster serves.
+//! `operator replace`: replaces nodes with new ones while the cluster stays available.
 //!
-//! In: pairs of names, and the operator's commands that start and stop a machine. All new nodes are started first, since autopilot gives
-//! votes to a new version only when there are enough of it; then the old ones go one by one.
+//! The input is pairs of node IDs, and the operator's shell commands that start and stop a node. All new nodes are started first, because autopilot promotes the nodes of a new version to voters only when there are enough of them. The old nodes are then retired one by one.
 //!
 //! Invariants
-//! - No node is stopped unless its successor votes and has just proved that it can unseal, and all nodes that stay are healthy.
-//! - The cluster's membership is the only record of progress: the same command goes on where it was cut off.
+//! - No node is stopped unless its successor is a voter and has just proved that it can unseal, and all remaining nodes are healthy.
+//! - The cluster's membership is the only record of progress, so the same command resumes an interrupted run.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -41,7 +40,7 @@ pub struct OperatorReplaceCommand {
     pairs: Vec<(String, String)>,
 }
 
-/// A member, as autopilot sees it.
+/// A member's entry in the autopilot state.
 #[derive(Deserialize)]
 struct ReplacementMemberState {
     healthy: bool,
@@ -57,6 +56,7 @@ impl RunCommand for OperatorReplaceCommand {
         let initial_members = read_members(api).map_err(CliError::Remote)?;
         self.validate_pairs(&initial_members)
             .map_err(CliError::Local)?;
+
         for (_, new) in &self.pairs {
             if !initial_members
                 .get(new)
@@ -67,6 +67,7 @@ impl RunCommand for OperatorReplaceCommand {
             }
             self.wait_until(|| check_can_unseal(api, new))?;
         }
+
         for (old, new) in self
             .pairs
             .iter()
@@ -117,6 +118,7 @@ impl OperatorReplaceCommand {
         {
             return Err(format!("{name} is not healthy"));
         }
+
         let successor_is_voter = members
             .get(new)
             .is_some_and(|new| new.status != "non-voter");
@@ -131,7 +133,7 @@ impl OperatorReplaceCommand {
         ))
     }
 
-    /// Tries `step` until it succeeds or the time is over.
+    /// Retries `step` until it succeeds or `-wait` has elapsed.
     fn wait_until(&self, mut step: impl FnMut() -> Result<(), String>) -> Result<(), CliError> {
         let started_at = Instant::now();
         while let Err(reason) = step() {
@@ -146,7 +148,8 @@ impl OperatorReplaceCommand {
 
 fn stopped_message(reason: &str) -> String {
     format!(
-        "The replacement has stopped: {reason}\n\nFix the problem, then run the same command to resume."
+        "The replacement has stopped: {reason}\n\n\
+         Fix the problem, then run the same command to resume."
     )
 }
 
@@ -192,7 +195,7 @@ fn check_can_unseal(api: &mut CliClient, node: &str) -> Result<(), String> {
 }
 
 fn remove_peer(api: &mut CliClient, node: &str) -> Result<(), String> {
-    // It may have left by itself, or an earlier answer was lost.
+    // The node may have left by itself, or the response to an earlier removal was lost.
     if !read_members(api)?.contains_key(node) {
         return Ok(());
     }

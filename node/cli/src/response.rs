@@ -1,4 +1,4 @@
-//! Printing what the server answered: one field, a table, or the whole as JSON or YAML.
+//! Prints a server's response: one field, a table, or all of it as JSON or YAML.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use super::{
     },
 };
 
-/// What Vault's command line keeps of an answer, in its order.
+/// The top-level fields that Vault's CLI prints, in its order.
 const ENVELOPE_FIELDS: &[&str] = &[
     "request_id",
     "lease_id",
@@ -44,10 +44,10 @@ const WRAP_INFO_FIELDS: &[&str] = &[
     "wrapped_accessor",
 ];
 
-/// Of a warning, characters.
+/// Maximum line length of a warning, in characters.
 const WARNING_LINE_WIDTH: usize = 78;
 
-/// The answer in the order Vault's command line prints it; `auth` and `wrap_info` only when there.
+/// Orders a response's fields as Vault's CLI does. `auth` and `wrap_info` are included only if they are set.
 pub(crate) fn ordered_envelope(response: &Value) -> OrderedObject {
     let mut fields = OrderedObject::default();
     for name in ENVELOPE_FIELDS {
@@ -56,7 +56,9 @@ pub(crate) fn ordered_envelope(response: &Value) -> OrderedObject {
     for name in ["auth", "wrap_info"] {
         if let Some(value) = response.get(name).filter(|value| !value.is_null()) {
             let mut value = value.clone();
-            if let Some(auth) = value.as_object_mut().filter(|_| *name == *"auth") {
+            if name == "auth"
+                && let Some(auth) = value.as_object_mut()
+            {
                 auth.entry("identity_policies").or_insert(Value::Null);
             }
             fields.push(name, value);
@@ -67,7 +69,7 @@ pub(crate) fn ordered_envelope(response: &Value) -> OrderedObject {
     fields
 }
 
-/// Whether there is anything to print: Vault takes an answer without data and warnings for none.
+/// Whether the response has nothing to print. Vault treats a response without data or warnings as absent.
 pub(crate) fn is_empty(response: &Value) -> bool {
     ["data", "warnings", "auth", "wrap_info"]
         .iter()
@@ -98,10 +100,10 @@ pub(crate) fn with_envelope(response: Value) -> Value {
     })
 }
 
-/// Prints an answer as the flags ask.
+/// Prints a response as `-field` and `-format` specify.
 ///
 /// # Errors
-/// The field is not there.
+/// The requested field does not exist.
 pub(crate) fn print(cx: &mut CommandContext<'_>, response: &Value) -> Result<(), CliError> {
     if let Some(field) = cx.field.clone() {
         return print_field(cx, response, &field);
@@ -121,7 +123,7 @@ pub(crate) fn print(cx: &mut CommandContext<'_>, response: &Value) -> Result<(),
     }
 }
 
-/// Warnings go to standard error, so that a table can still be read by a program.
+/// Prints a response's warnings on standard error, so that standard output stays parsable.
 pub(crate) fn print_warnings(cx: &mut CommandContext<'_>, response: &Value) {
     let warnings = response.get("warnings").and_then(Value::as_array);
     let Some(warnings) = warnings.filter(|warnings| !warnings.is_empty()) else {
@@ -133,7 +135,7 @@ pub(crate) fn print_warnings(cx: &mut CommandContext<'_>, response: &Value) {
     }
 }
 
-/// An item of a list, in lines of at most [`WARNING_LINE_WIDTH`] characters.
+/// Formats `text` as a bullet item, in lines of at most [`WARNING_LINE_WIDTH`] characters.
 fn wrap_bullet_item(text: &str) -> String {
     let mut lines = vec!["  *".to_owned()];
     for word in text.split_whitespace() {
@@ -148,10 +150,10 @@ fn wrap_bullet_item(text: &str) -> String {
     lines.join("\n")
 }
 
-/// One field of the data, or of the lease, the authentication or the wrapping.
+/// Prints one field of the response's data, lease, `auth` or `wrap_info`.
 ///
 /// # Errors
-/// It is not there.
+/// The field does not exist.
 pub(crate) fn print_field(
     cx: &mut CommandContext<'_>,
     response: &Value,
@@ -174,6 +176,7 @@ pub(crate) fn print_field(
         .or_else(|| response.get("data").and_then(|data| data.get(field)))
         .or_else(|| response.pointer(envelope_pointer(field)?))
         .filter(|value| !value.is_null());
+
     match field_value {
         Some(value) => print_value(cx, value),
         None => Err(CliError::Local(format!(
@@ -182,7 +185,7 @@ pub(crate) fn print_field(
     }
 }
 
-/// Where the envelope has `field`. Unlike in Vault, a data field of the same name takes precedence, so that it stays readable.
+/// The JSON pointer to `field` in the envelope. Unlike in Vault, a data field of the same name takes precedence, so that it stays readable.
 fn envelope_pointer(field: &str) -> Option<&'static str> {
     Some(match field {
         "request_id" => "/request_id",
@@ -198,7 +201,7 @@ fn envelope_pointer(field: &str) -> Option<&'static str> {
     })
 }
 
-/// A bare value: text as it is and without a line break unless a person reads it; `-format=json` quotes it.
+/// Prints a single value, with a trailing newline only on a terminal. A string is printed unquoted in table format.
 pub(crate) fn print_value(cx: &mut CommandContext<'_>, value: &Value) -> Result<(), CliError> {
     let format = cx.format;
     let text = match (format, value) {
@@ -218,7 +221,7 @@ pub(crate) fn print_value(cx: &mut CommandContext<'_>, value: &Value) -> Result<
     Ok(())
 }
 
-/// Anything else, as JSON or YAML.
+/// Prints any value as JSON or YAML.
 pub fn print_structured<T: Serialize>(
     cx: &mut CommandContext<'_>,
     value: &T,
@@ -227,7 +230,7 @@ pub fn print_structured<T: Serialize>(
     cx.print(&render_structured(value, format))
 }
 
-/// A field in a table: numbers under a name that speaks of time are durations.
+/// Formats a field for a table. A number is formatted as a duration if the field's name suggests one.
 pub(crate) fn display_field_value(name: &str, value: &Value) -> String {
     let is_duration = matches!(name, "period" | "lease_max" | "ttl_max")
         || ["ttl", "duration", "period"].iter().any(|word| {
@@ -243,6 +246,7 @@ pub(crate) fn display_field_value(name: &str, value: &Value) -> String {
 fn response_rows(response: &Value) -> Vec<(String, String)> {
     let mut pairs = Vec::new();
     let mut add = |name: &str, value: String| pairs.push((name.to_owned(), value));
+
     let lease_seconds = response
         .get("lease_duration")
         .and_then(Value::as_i64)
@@ -263,6 +267,7 @@ fn response_rows(response: &Value) -> Vec<(String, String)> {
             );
         }
     }
+
     if let Some(wrap_info) = response
         .get("wrap_info")
         .filter(|wrap_info| !wrap_info.is_null())
@@ -272,7 +277,7 @@ fn response_rows(response: &Value) -> Vec<(String, String)> {
         add("wrapping_accessor:", field("accessor"));
         let ttl = wrap_info.get("ttl").and_then(Value::as_i64).unwrap_or(0);
         add("wrapping_token_ttl:", format_seconds(ttl));
-        // As Go prints a time.
+        // Go's default time format.
         let created = field("creation_time");
         let created = match created.strip_suffix('Z') {
             Some(utc) => format!("{} +0000 UTC", utc.replace('T', " ")),
@@ -285,9 +290,11 @@ fn response_rows(response: &Value) -> Vec<(String, String)> {
             add("wrapped_accessor:", accessor.to_owned());
         }
     }
+
     if let Some(auth) = response.get("auth").filter(|auth| !auth.is_null()) {
         add_auth_rows(auth, &mut add);
     }
+
     if let Some(Value::Object(data)) = response.get("data") {
         let mut fields: Vec<_> = data.iter().collect();
         fields.sort_by_key(|(name, _)| *name);

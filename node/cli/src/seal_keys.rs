@@ -1,4 +1,4 @@
-//! `operator seal keys`, `may-destroy` and `cancel`.
+//! The `operator seal keys`, `may-destroy` and `cancel` commands.
 
 use clap::Args;
 use http::Method;
@@ -25,6 +25,7 @@ impl RunCommand for SealKeysListCommand {
         if cx.format != OutputFormat::Table {
             return response::print_structured(cx, &data);
         }
+
         let columns = [
             ("Label", "label"),
             ("ID", "id"),
@@ -63,12 +64,13 @@ impl RunCommand for SealMayDestroyCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let data = match read_seal_keys(cx) {
             Ok(data) => data,
-            // Exit code 2 is an answer here, and 0 must never come without one.
+            // Exit codes 0 and 2 are verdicts here, so every other outcome must exit with 1.
             Err(CliError::Remote(reason) | CliError::Preview(reason)) => {
                 return Err(CliError::Local(reason));
             }
             Err(failure) => return Err(failure),
         };
+
         let has_id = |key: &Value| {
             let id = self.id.as_ref();
             id.is_none_or(|id| display_field(key, "id").eq_ignore_ascii_case(id))
@@ -78,11 +80,13 @@ impl RunCommand for SealMayDestroyCommand {
         if keys.is_empty() {
             let id = self.id.map(|id| format!(" and the ID \"{id}\""));
             return Err(CliError::Local(format!(
-                "The cluster has no seal key with the label \"{}\"{}. \"strongroom operator seal keys\" lists them.",
+                "The cluster has no seal key with the label \"{}\"{}. \
+                 \"strongroom operator seal keys\" lists them.",
                 self.label,
                 id.unwrap_or_default()
             )));
         }
+
         for key in &keys {
             cx.print(&render_verdict(key))?;
         }
@@ -117,11 +121,13 @@ fn read_seal_keys(cx: &mut CommandContext<'_>) -> Result<Value, CliError> {
         .get(SEAL_KEYS_PATH)
         .map_err(|error| error.with_context(CONTEXT))?;
     let data = response.and_then(|mut response| response.get_mut("data").map(Value::take));
-    data.filter(|data| data.get("keys").is_some()).ok_or_else(|| {
-        CliError::Remote(format!(
-            "{CONTEXT}: the node has no {SEAL_KEYS_PATH}. Either it runs version 0.1.0, or the request was sent to a namespace"
-        ))
-    })
+    data.filter(|data| data.get("keys").is_some())
+        .ok_or_else(|| {
+            CliError::Remote(format!(
+                "{CONTEXT}: the node has no {SEAL_KEYS_PATH}. \
+             Either it runs version 0.1.0, or the request was sent to a namespace"
+            ))
+        })
 }
 
 fn array_field<'v>(object: &'v Value, name: &str) -> impl Iterator<Item = &'v Value> + use<'v> {
@@ -143,19 +149,28 @@ fn may_destroy(key: &Value) -> bool {
     key.get("may_destroy") == Some(&Value::Bool(true))
 }
 
-/// The verdict on one key, and a line for each reason.
+/// Renders whether a key may be destroyed, with a line for each reason.
 fn render_verdict(key: &Value) -> String {
-    let id = Some(display_field(key, "id")).filter(|id| !id.is_empty());
-    let id = id.map(|id| format!(", ID {id}")).unwrap_or_default();
+    let id = display_field(key, "id");
+    let id_suffix = if id.is_empty() {
+        String::new()
+    } else {
+        format!(", ID {id}")
+    };
     let verdict = if !may_destroy(key) {
         "must be kept:"
     } else if display_field(key, "type") == "azurekeyvault" {
-        "may be disabled. Azure deletes a key only with all its versions: do not delete it while another version must be kept."
+        "may be disabled. Azure deletes a key only with all its versions: \
+         do not delete it while another version must be kept."
     } else {
         "may be destroyed."
     };
-    let (label, seal) = (display_field(key, "label"), display_field(key, "seal"));
-    let mut lines = vec![format!("The key \"{label}\" (seal {seal}{id}) {verdict}")];
+
+    let label = display_field(key, "label");
+    let seal = display_field(key, "seal");
+    let mut lines = vec![format!(
+        "The key \"{label}\" (seal {seal}{id_suffix}) {verdict}"
+    )];
     lines.extend(
         array_field(key, "reasons")
             .map(|reason| format!("  - {}", display_field(reason, "message"))),

@@ -1,4 +1,4 @@
-//! `operator seal report`.
+//! `operator seal report`: shows which layer, mechanism and key protect the stored data.
 
 use clap::Args;
 use http::Method;
@@ -48,7 +48,7 @@ impl RunCommand for SealReportCommand {
 }
 
 impl SealReportCommand {
-    /// All pages as one.
+    /// Reads all pages of the report, and merges them by concatenating their arrays.
     fn read_all_pages(&self, cx: &mut CommandContext<'_>) -> Result<Value, CliError> {
         let mut api = cx.api()?;
         api.disable_wrapping();
@@ -61,13 +61,16 @@ impl SealReportCommand {
             let response =
                 api.call_with_query(Method::GET, SEAL_REPORT_PATH, &query.collect::<Vec<_>>());
             let response = response.map_err(|error| error.with_context(ERROR_CONTEXT))?;
+
             let data = response.and_then(|mut response| response.get_mut("data").map(Value::take));
             let is_page = |data: &Value| field_or_null(data, "findings").is_array();
             let Some(Value::Object(page)) = data.filter(is_page) else {
                 return Err(CliError::Remote(format!(
-                    "{ERROR_CONTEXT}: the node has no {SEAL_REPORT_PATH}. Either it runs version 0.1.0, or the request was sent to a namespace"
+                    "{ERROR_CONTEXT}: the node has no {SEAL_REPORT_PATH}. \
+                     Either it runs version 0.1.0, or the request was sent to a namespace"
                 )));
             };
+
             for (name, value) in page {
                 match (report.get_mut(&name), value) {
                     (Some(Value::Array(items)), Value::Array(page_items)) => {
@@ -81,6 +84,7 @@ impl SealReportCommand {
                 _ => break,
             };
         }
+
         report.insert("complete".to_owned(), true.into());
         for (name, sort_field) in [("mounts", "path"), ("findings", "subject")] {
             if let Some(Value::Array(items)) = report.get_mut(name) {
@@ -125,14 +129,17 @@ fn render_report(report: &Value) -> String {
             .iter()
             .map(display_value)
             .collect();
-        let users = Some(users.join(", ")).filter(|users| !users.is_empty());
-        let users = users.unwrap_or_else(|| "every cluster".to_owned());
+        let mut users = users.join(", ");
+        if users.is_empty() {
+            users = "every cluster".to_owned();
+        }
         vec![
             display_field(algorithm, "name"),
             users,
             display_field(algorithm, "purpose"),
         ]
     });
+
     let algorithms_title = match field_or_null(report, "fips").as_bool() {
         Some(true) => "Algorithms outside the HSM and the FIPS module",
         _ => "Algorithms outside the HSM (this build has no FIPS module)",
@@ -163,6 +170,7 @@ fn render_report(report: &Value) -> String {
             algorithms,
         ),
     ];
+
     let notes = array_field(report, "notes").iter();
     parts.extend(notes.map(|note| format!("Note: {}\n\n", display_value(note))));
     parts.push(match array_field(report, "findings") {
@@ -184,7 +192,7 @@ fn render_report(report: &Value) -> String {
     parts.concat()
 }
 
-/// The contents of a group of values, and the columns of [`PROTECTION_COLUMNS`].
+/// Builds the row for a group of values: its contents, followed by the [`PROTECTION_COLUMNS`].
 fn protection_row(group: &Value) -> Vec<String> {
     let keys = array_field(group, "keys").iter().map(|key| {
         let [seal, label, version] =
@@ -195,8 +203,12 @@ fn protection_row(group: &Value) -> Vec<String> {
     let keys = keys.chain(term.map(|term| format!("barrier key (term {term})")));
     let columns = ["contents", "values", "layer", "required_layer", "mechanism"];
     let mut row = columns.map(|name| display_field(group, name)).to_vec();
-    let keys = Some(keys.collect::<Vec<_>>().join(", ")).filter(|keys| !keys.is_empty());
-    row.push(keys.unwrap_or_else(|| "unknown".to_owned()));
+    let key_names = keys.collect::<Vec<_>>().join(", ");
+    row.push(if key_names.is_empty() {
+        "unknown".to_owned()
+    } else {
+        key_names
+    });
     row
 }
 

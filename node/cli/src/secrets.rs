@@ -1,4 +1,4 @@
-//! `secrets …`.
+//! The `secrets` commands, which manage secrets engines.
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -54,12 +54,12 @@ impl RunCommand for SecretsCommand {
 #[derive(Args)]
 pub struct SecretsDisableCommand {
     #[command(flatten)]
-    old: DisableMountArgs,
+    args: DisableMountArgs,
 }
 
 impl RunCommand for SecretsDisableCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        mounts::disable(cx, MountCommandKind::Secrets, &self.old)
+        mounts::disable(cx, MountCommandKind::Secrets, &self.args)
     }
 }
 
@@ -67,7 +67,7 @@ impl RunCommand for SecretsDisableCommand {
 #[derive(Args)]
 pub struct SecretsEnableCommand {
     #[command(flatten)]
-    new: EnableMountArgs,
+    args: EnableMountArgs,
     /// Disable caching for the engine.
     #[arg(long)]
     force_no_cache: bool,
@@ -76,7 +76,7 @@ pub struct SecretsEnableCommand {
 impl RunCommand for SecretsEnableCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let engine_config = json!({ "force_no_cache": self.force_no_cache });
-        mounts::enable(cx, MountCommandKind::Secrets, self.new, engine_config)
+        mounts::enable(cx, MountCommandKind::Secrets, self.args, engine_config)
     }
 }
 
@@ -84,12 +84,12 @@ impl RunCommand for SecretsEnableCommand {
 #[derive(Args)]
 pub struct SecretsListCommand {
     #[command(flatten)]
-    listing: ListMountsArgs,
+    args: ListMountsArgs,
 }
 
 impl RunCommand for SecretsListCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        mounts::list(cx, MountCommandKind::Secrets, &self.listing)
+        mounts::list(cx, MountCommandKind::Secrets, &self.args)
     }
 }
 
@@ -97,12 +97,12 @@ impl RunCommand for SecretsListCommand {
 #[derive(Args)]
 pub struct SecretsMoveCommand {
     #[command(flatten)]
-    route: MoveMountArgs,
+    args: MoveMountArgs,
 }
 
 impl RunCommand for SecretsMoveCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        mounts::remount(cx, MountCommandKind::Secrets, &self.route)
+        mounts::remount(cx, MountCommandKind::Secrets, &self.args)
     }
 }
 
@@ -110,11 +110,11 @@ impl RunCommand for SecretsMoveCommand {
 #[derive(Args)]
 pub struct SecretsTuneCommand {
     #[command(flatten)]
-    changes: TuneMountArgs,
+    args: TuneMountArgs,
 }
 
 impl RunCommand for SecretsTuneCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        mounts::tune(cx, MountCommandKind::Secrets, self.changes, json!({}))
+        mounts::tune(cx, MountCommandKind::Secrets, self.args, json!({}))
     }
 }

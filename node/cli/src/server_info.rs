@@ -1,4 +1,4 @@
-//! `path-help` and `version-history`: what a server says about itself.
+//! The `path-help` and `version-history` commands, which print information about the server itself.
 
 use clap::Args;
 use http::Method;
@@ -60,6 +60,7 @@ impl RunCommand for VersionHistoryCommand {
         if cx.format != OutputFormat::Table {
             return response::print(cx, &response);
         }
+
         let headings = ["Version", "Installation Time", "Build Date"];
         let mut rows = vec![headings.map(str::to_owned).to_vec()];
         let versions = response.pointer("/data/keys").and_then(Value::as_array);
@@ -71,7 +72,8 @@ impl RunCommand for VersionHistoryCommand {
                 None | Some(Value::Null) => String::new(),
                 Some(value) => display_value(value),
             };
-            let (installed, built) = (field("timestamp_installed"), field("build_date"));
+            let installed = field("timestamp_installed");
+            let built = field("build_date");
             rows.push(vec![version, installed, built]);
         }
         cx.print(&render_table(&rows))

@@ -1,4 +1,4 @@
-//! `operator raft snapshot save|restore|inspect`.
+//! The `operator raft snapshot save`, `restore` and `inspect` commands.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -82,12 +82,13 @@ impl RunCommand for SnapshotSaveCommand {
         let snapshot_error =
             |reason: String| CliError::Remote(format!("Error taking the snapshot: {reason}"));
         if api.preview_only {
-            // Says so without opening anything.
+            // Return the preview without creating the output file.
             return match api.get(SNAPSHOT_PATH) {
                 Ok(_) => Ok(()),
                 Err(error) => Err(error.with_context("")),
             };
         }
+
         let mut output = SnapshotOutputFile::open(&self.file)
             .map_err(|error| snapshot_error(error.to_string()))?;
         api.download(SNAPSHOT_PATH, &mut output.file)
@@ -96,7 +97,7 @@ impl RunCommand for SnapshotSaveCommand {
     }
 }
 
-/// The file to write: aside until it is whole, if it is a file at all.
+/// The destination of a snapshot. A regular file is written as `NAME.part` and renamed when it is complete; a character device, FIFO or socket is written directly.
 pub struct SnapshotOutputFile {
     pub file: File,
     partial_path: Option<PathBuf>,
@@ -118,6 +119,7 @@ impl SnapshotOutputFile {
                 path: path.to_owned(),
             });
         }
+
         let mut name = path
             .file_name()
             .ok_or_else(|| io::Error::other(format!("{} is not a file", path.display())))?
@@ -131,12 +133,13 @@ impl SnapshotOutputFile {
         })
     }
 
-    /// Verifies what was written and gives it its name.
+    /// Verifies the written snapshot, syncs it and renames it to its final name.
     pub fn commit(mut self) -> Result<(), String> {
         self.file.flush().map_err(|error| error.to_string())?;
         let Some(partial_path) = self.partial_path.clone() else {
             return Ok(());
         };
+
         let written = File::open(&partial_path).map_err(|error| error.to_string())?;
         archive::read(written, |_, _| Ok(())).map_err(|error| {
             format!(
@@ -144,6 +147,7 @@ impl SnapshotOutputFile {
                 format_chain(&error)
             )
         })?;
+
         let renamed = self
             .file
             .sync_all()
@@ -160,7 +164,7 @@ impl SnapshotOutputFile {
 impl Drop for SnapshotOutputFile {
     fn drop(&mut self) {
         if let Some(partial_path) = &self.partial_path {
-            // A half of a snapshot is of no use; if it stays, its name says what it is.
+            // An incomplete snapshot is useless. If it cannot be removed, its `.part` suffix identifies it.
             let _ = fs::remove_file(partial_path);
         }
     }
@@ -203,6 +207,7 @@ impl RunCommand for SnapshotRestoreCommand {
             None if self.point.list => return self.list_chains(cx),
             None => {}
         }
+
         if self.verify_only {
             return self.verify(cx);
         }
@@ -219,6 +224,7 @@ impl RunCommand for SnapshotRestoreCommand {
         let response = self.upload(cx, &format!("{path}{query}"))?;
         let response =
             response.map_err(|error| error.with_context("Error installing the snapshot"))?;
+
         let warnings = response
             .headers()
             .get_all(strongroom_core::restore::WARNING_HEADER)
@@ -227,6 +233,7 @@ impl RunCommand for SnapshotRestoreCommand {
             .map(|text| String::from_utf8_lossy(text.as_bytes()))
             .collect();
         response::print_warnings(cx, &serde_json::json!({ "warnings": warnings }));
+
         if self.file.is_some() {
             return Ok(());
         }
@@ -243,7 +250,7 @@ impl RunCommand for SnapshotRestoreCommand {
 }
 
 impl SnapshotRestoreCommand {
-    /// The inner error is the request's.
+    /// Uploads the snapshot file or the point-in-time backup. The outer error is a failure to prepare the request; the inner one is the request's.
     fn upload(
         &self,
         cx: &mut CommandContext<'_>,
@@ -280,7 +287,7 @@ impl SnapshotRestoreCommand {
         );
         let response = self.upload(cx, &target)?;
         let response = response.map_err(|error| {
-            // Version 0.1.0 takes the file for the JSON body of an unknown endpoint.
+            // Version 0.1.0 parses the file as the JSON body of an unknown endpoint.
             if error.to_string().contains("JSON input") {
                 return error.with_context(
                     "The node or its leader runs version 0.1.0, which cannot verify snapshots",
@@ -288,6 +295,7 @@ impl SnapshotRestoreCommand {
             }
             error.with_context(FAILED)
         })?;
+
         let response: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         let Some(nodes) = response.pointer("/data/nodes") else {
             let reason = format!("{FAILED}: the server's response is not a report");
@@ -297,6 +305,7 @@ impl SnapshotRestoreCommand {
             return response::print(cx, &response);
         }
         response::print_warnings(cx, &response);
+
         let keys = render_needed_keys(response.pointer("/data/keys").unwrap_or(&Value::Null));
         let nodes = render_object_table(nodes, &[("Node", "node_id"), ("Status", "status")]);
         let point = render_restore_point(&response);
@@ -306,7 +315,7 @@ impl SnapshotRestoreCommand {
     }
 }
 
-/// The point that a restore reaches; empty for an ordinary snapshot.
+/// Renders the point in time that a restore reaches; empty for an ordinary snapshot.
 fn render_restore_point(report: &Value) -> String {
     let Some(point) = report.pointer("/data/point_in_time") else {
         return String::new();
@@ -333,7 +342,7 @@ fn render_needed_keys(keys: &Value) -> String {
     render_object_table(keys, &fields)
 }
 
-/// A row for each object in `items`, and a column for each title and field name.
+/// Renders a table with a row for each object in `items`. `fields` holds the heading and field name of each column.
 fn render_object_table(items: &Value, fields: &[(&str, &str)]) -> String {
     let line = |cell: &dyn Fn(&str, &str) -> String| {
         let cells = fields.iter().map(|(title, name)| cell(title, name));
@@ -375,16 +384,21 @@ impl RunCommand for SnapshotInspectCommand {
         let mut collector = Collector::new();
         let (snapshot, categories) =
             count_keys(file, &mut collector).map_err(|error| read_error(&error))?;
-        // The rest can be shown of a newer version's snapshot, too.
+
+        // The needed keys of a newer version's snapshot may be unknown, but the rest is still printed.
         let needs = collector.finish();
         let keys = json!(needs.as_ref().ok().map(SnapshotNeeds::report));
         match needs.map(|collected| collected.needs.without_key(&collected.config)) {
             Ok(0) => {}
             Ok(values) => cx.print_stderr(&format!(
-                "WARNING! No recorded seal key decrypts {values} of the values; they may require a break-glass key."
+                "WARNING! No recorded seal key decrypts {values} of the values; \
+                 they may require a break-glass key."
             )),
-            Err(reason) => cx.print_stderr(&format!("WARNING! The needed keys are unknown: {reason}")),
+            Err(reason) => {
+                cx.print_stderr(&format!("WARNING! The needed keys are unknown: {reason}"))
+            }
         }
+
         if cx.format != OutputFormat::Table {
             return response::print_structured(cx, &inspection_json(&snapshot, &categories, &keys));
         }
@@ -393,7 +407,7 @@ impl RunCommand for SnapshotInspectCommand {
     }
 }
 
-/// Keys of one kind, and their bytes in the file.
+/// The number and total size in bytes of a snapshot's entries of one kind.
 #[derive(Default)]
 struct SnapshotKeyCategory {
     name: &'static str,
@@ -447,7 +461,8 @@ fn inspection_json(snapshot: &Whole, categories: &[SnapshotKeyCategory], keys: &
 }
 
 fn inspection_text(snapshot: &Whole, categories: &[SnapshotKeyCategory], keys: &Value) -> String {
-    let (meta, cluster_meta) = (&snapshot.meta, &snapshot.meta.strongroom);
+    let meta = &snapshot.meta;
+    let cluster_meta = &meta.strongroom;
     let mut summary = vec![
         ("ID", meta.id.clone()),
         ("Size", meta.size.to_string()),
@@ -464,6 +479,7 @@ fn inspection_text(snapshot: &Whole, categories: &[SnapshotKeyCategory], keys: &
         ),
         ("Seal", cluster_meta.seal_type.clone()),
     ];
+
     for key in &cluster_meta.seal_keys {
         let is_unneeded = keys.as_array().is_some_and(|needed| {
             let is_same =
@@ -474,6 +490,7 @@ fn inspection_text(snapshot: &Whole, categories: &[SnapshotKeyCategory], keys: &
         let description = format!("{} ({}){note}", key.label, key.fingerprint);
         summary.push(("HSM Key", description));
     }
+
     let width = summary
         .iter()
         .map(|(name, _)| name.len())
@@ -484,6 +501,7 @@ fn inspection_text(snapshot: &Whole, categories: &[SnapshotKeyCategory], keys: &
     for (name, value) in summary {
         text.push_str(&format!(" {name:width$}{value}\n"));
     }
+
     let mut rows = vec![
         row([" Key Name", "Count", "Size"]),
         row([" ----", "----", "----"]),
@@ -508,7 +526,7 @@ fn row(cells: [&str; 3]) -> Vec<String> {
     cells.map(str::to_owned).to_vec()
 }
 
-/// As Vault prints sizes: `0`, `17B`, `1.5KB`, `2MB`.
+/// Formats a size as Vault does: `0`, `17B`, `1.5KB`, `2MB`.
 fn format_size(size: u64) -> String {
     let units = [(40, "TB"), (30, "GB"), (20, "MB"), (10, "KB"), (0, "B")];
     let Some((shift, unit)) = units.into_iter().find(|(shift, _)| size >= 1 << shift) else {

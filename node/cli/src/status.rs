@@ -1,4 +1,4 @@
-//! `status`: sealed or not, and the part in the cluster. Exit code 0 unsealed, 1 error, 2 sealed.
+//! `status`: prints a node's seal status and its role in the cluster. The exit code is 0 if it is unsealed, 2 if sealed, and 1 for an error.
 
 use clap::Args;
 use serde_json::Value;
@@ -11,7 +11,7 @@ use super::{
     response,
 };
 
-/// Vault's order.
+/// The fields of the seal status in structured output, in Vault's order.
 const SEAL_FIELDS: &[&str] = &[
     "type",
     "initialized",
@@ -54,7 +54,7 @@ pub struct StatusCommand {}
 impl RunCommand for StatusCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
-        // Asked for the state of this moment: waiting for a better one would be wrong.
+        // Report the current state: a retry could hide it.
         api.disable_retries();
         let seal_status = api
             .get("sys/seal-status")
@@ -69,13 +69,13 @@ impl RunCommand for StatusCommand {
     }
 }
 
-/// Prints what a server has said of its seal, and who leads.
+/// Prints `seal_status` together with the leader status, which it requests from the server.
 pub(super) fn print(
     cx: &mut CommandContext<'_>,
     api: &mut CliClient,
     seal_status: &Value,
 ) -> Result<(), CliError> {
-    // A sealed node does not say who leads.
+    // A sealed node responds with 503.
     let leader = match api.get("sys/leader") {
         Ok(leader) => leader.unwrap_or_default(),
         Err(error) if error.status().is_some_and(|status| status == 503) => Value::Null,
@@ -85,6 +85,7 @@ pub(super) fn print(
             ));
         }
     };
+
     if let Some(field) = cx.field.clone() {
         let value = seal_status.get(&field).or_else(|| leader.get(&field));
         let Some(value) = value else {
@@ -100,7 +101,7 @@ pub(super) fn print(
     }
 }
 
-/// Here an error is 1, since 2 means sealed.
+/// Makes an error exit with 1, because exit code 2 means sealed.
 fn into_local_error(failure: CliError) -> CliError {
     match failure {
         CliError::Remote(reason) => CliError::Local(reason),
@@ -123,7 +124,7 @@ fn status_fields(seal_status: &Value, leader: &Value) -> OrderedObject {
     fields
 }
 
-/// A sealed node says nothing about its cluster, but Raft storage is always one.
+/// A sealed node reports no leader status, but Raft storage is always highly available.
 fn ha_enabled(seal_status: &Value, leader: &Value) -> bool {
     is_true(leader, "ha_enabled") || seal_status.get("storage_type") == Some(&Value::from("raft"))
 }
@@ -136,6 +137,7 @@ fn status_rows(seal_status: &Value, leader: &Value) -> Vec<(String, String)> {
     };
     let mut rows: Vec<(String, String)> = Vec::new();
     let mut add = |name: &str, value: String| rows.push((name.to_owned(), value));
+
     let recovery = is_true(seal_status, "recovery_seal");
     add("Seal Type", field("type"));
     if recovery {
@@ -150,6 +152,7 @@ fn status_rows(seal_status: &Value, leader: &Value) -> Vec<(String, String)> {
     };
     add(shares, field("n"));
     add("Threshold", field("t"));
+
     if is_true(seal_status, "sealed") {
         add(
             "Unseal Progress",
@@ -160,6 +163,7 @@ fn status_rows(seal_status: &Value, leader: &Value) -> Vec<(String, String)> {
     if is_true(seal_status, "migration") {
         add("Seal Migration in Progress", "true".to_owned());
     }
+
     add("Version", field("version"));
     for (name, key) in [
         ("Build Date", "build_date"),
@@ -176,6 +180,7 @@ fn status_rows(seal_status: &Value, leader: &Value) -> Vec<(String, String)> {
             add(name, value);
         }
     }
+
     add("HA Enabled", ha_enabled(seal_status, leader).to_string());
     if !is_true(seal_status, "sealed") && is_true(leader, "ha_enabled") {
         add_ha_rows(leader, &mut add);
@@ -213,6 +218,7 @@ fn add_ha_rows(leader: &Value, add: &mut dyn FnMut(&str, String)) {
             add("Performance Standby Node", "true".to_owned());
         }
     }
+
     for (name, key) in [
         ("Raft Committed Index", "raft_committed_index"),
         ("Raft Applied Index", "raft_applied_index"),

@@ -1,4 +1,4 @@
-//! Where the command line keeps its token between two calls: a token helper or `~/.vault-token`, shared with Vault's own tools.
+//! Stores the CLI's token between commands, in a token helper or in `~/.vault-token`. Both are shared with Vault's own tools.
 
 mod helper;
 
@@ -14,22 +14,22 @@ use zeroize::Zeroizing;
 
 use self::helper::TokenHelper;
 
-/// Longest token, password or share taken from standard input or a token helper, bytes.
+/// Maximum number of bytes read for a token, password or share from standard input or a token helper.
 pub(crate) const MAX_SECRET_BYTES: u64 = 64 << 10;
 
 const TOKEN_FILE_NAME: &str = ".vault-token";
 
-/// The file, `None` without a home directory.
+/// The path of `~/.vault-token`; `None` if `HOME` is not set.
 fn token_file_path(environment: &Environment) -> Option<PathBuf> {
     environment
         .get("HOME")
         .map(|home| Path::new(&home).join(TOKEN_FILE_NAME))
 }
 
-/// The token of the environment, else the kept one.
+/// Returns the token from the environment, or else the stored one.
 ///
 /// # Errors
-/// The helper fails, or the file is there and cannot be read.
+/// The helper fails, or the token file exists and cannot be read.
 pub fn load(environment: &Environment) -> std::io::Result<Option<Zeroizing<String>>> {
     if let Some((_, token)) = environment.find_prefixed("TOKEN") {
         return Ok(non_empty_token(&Zeroizing::new(token)));
@@ -49,7 +49,10 @@ pub fn load(environment: &Environment) -> std::io::Result<Option<Zeroizing<Strin
 
 fn non_empty_token(text: &str) -> Option<Zeroizing<String>> {
     let token = encoding::trimmed(text);
-    (!token.is_empty()).then(|| Zeroizing::new(token.to_owned()))
+    if token.is_empty() {
+        return None;
+    }
+    Some(Zeroizing::new(token.to_owned()))
 }
 
 fn is_not_found(error: &std::io::Error) -> bool {
@@ -59,7 +62,7 @@ fn is_not_found(error: &std::io::Error) -> bool {
     )
 }
 
-/// Gives `token` to the helper or, if none is configured, keeps it in a file that only its owner can read.
+/// Passes `token` to the helper or, if none is configured, stores it in a file that only its owner can read.
 ///
 /// # Errors
 /// The helper fails, or there is no home directory, or it cannot be written to.
@@ -81,7 +84,7 @@ pub fn store(environment: &Environment, token: &str) -> std::io::Result<()> {
         })
         .and_then(|()| std::fs::rename(&temporary, &path));
     if written.is_err() {
-        // The first error is the one to report; a leftover would hold a token.
+        // Remove the temporary file, which may hold the token. The write error is the one reported.
         let _ = std::fs::remove_file(&temporary);
     }
     written

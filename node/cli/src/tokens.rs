@@ -1,4 +1,4 @@
-//! `token …`.
+//! The `token` commands: create, look up, renew and revoke tokens, and check their capabilities.
 
 use clap::{Args, Subcommand};
 use http::Method;
@@ -229,6 +229,7 @@ impl RunCommand for TokenRenewCommand {
                 (Method::PUT, "renew", body)
             }
         };
+
         let response = cx
             .api()?
             .call(
@@ -238,6 +239,7 @@ impl RunCommand for TokenRenewCommand {
             )
             .map_err(|error| error.with_context("Error renewing token"))?;
         let response = response.unwrap_or_default();
+
         let requested = increment.and_then(|text| parse_duration(&text).ok());
         let granted = response
             .pointer("/auth/lease_duration")
@@ -246,7 +248,9 @@ impl RunCommand for TokenRenewCommand {
             && requested.is_some_and(|requested| granted.unwrap_or(0) < requested.as_secs())
         {
             return Err(CliError::Local(
-                "The token was renewed for less than the requested time, and -fail-if-not-fulfilled is set".to_owned(),
+                "The token was renewed for less than the requested time, \
+                 and -fail-if-not-fulfilled is set"
+                    .to_owned(),
             ));
         }
         response::print(cx, &response)
@@ -300,6 +304,7 @@ impl RunCommand for TokenRevokeCommand {
                 (path, Some(json!({ "token": token_or_accessor })))
             }
         };
+
         cx.api()?
             .call(Method::PUT, &path, body.as_ref())
             .map_err(|error| error.with_context("Error revoking token"))?;

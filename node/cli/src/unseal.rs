@@ -1,4 +1,4 @@
-//! `operator unseal`: gives one unseal key to one node.
+//! `operator unseal`: submits one unseal key share to one node.
 
 use clap::Args;
 use http::Method;

@@ -1,4 +1,4 @@
-//! `operator upgrade …`.
+//! The `operator upgrade` commands: show and raise the cluster's feature level.
 
 use clap::{Args, Subcommand};
 use http::{Method, StatusCode};
@@ -80,16 +80,19 @@ fn print_upgrade_status(
         }
         Ok(None) | Err(_) => {
             return Err(CliError::Remote(format!(
-                "{context}: the node that handled the request has no feature-level endpoint. Either it runs version 0.1.0, so the \
-                 cluster is at level 1 and its upgrade is not complete, or the request was sent to a namespace"
+                "{context}: the node that handled the request has no feature-level endpoint. \
+                 Either it runs version 0.1.0, so the cluster is at level 1 \
+                 and its upgrade is not complete, or the request was sent to a namespace"
             )));
         }
     };
+
     response::print_warnings(cx, &response);
     let status = response.get("data").unwrap_or(&Value::Null);
     if cx.format != OutputFormat::Table {
         return response::print_structured(cx, status);
     }
+
     let field = |object: &Value, name: &str| match object.get(name) {
         None | Some(Value::Null) => "n/a".to_owned(),
         Some(value) => display_value(value),
@@ -100,6 +103,7 @@ fn print_upgrade_status(
         ("Can Finalize", "can_finalize"),
     ];
     let summary = summary.map(|(heading, name)| (heading.to_owned(), field(status, name)));
+
     let columns = [
         ("Node", "node_id"),
         ("Version", "version"),

@@ -1,4 +1,4 @@
-//! `operator raft verify`.
+//! `operator raft verify`: has every node verify its stored data, and prints the results.
 
 use clap::Args;
 use http::Method;
@@ -20,7 +20,7 @@ pub struct RaftVerifyCommand {
 
 impl RunCommand for RaftVerifyCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        // The server reports what it has found before the client gives up.
+        // 90% of the client's timeout, so that the server reports its results before the client gives up.
         let timeout = api::client_timeout(cx.environment)?
             .as_secs()
             .saturating_mul(9)
@@ -30,13 +30,16 @@ impl RunCommand for RaftVerifyCommand {
             .api()?
             .call(Method::POST, "sys/storage/raft/verify", Some(&body))
             .map_err(|error| {
-if error.status() == Some(http::StatusCode::NOT_FOUND) {
-return error.with_context("Error verifying the storage (version 0.1.0 does not support this, and a damaged node forwards the request to its \
-    leader)");
-}
-error.with_context("Error verifying the storage")
-})?
+                let context = if error.status() == Some(http::StatusCode::NOT_FOUND) {
+                    "Error verifying the storage (version 0.1.0 does not support this, \
+                     and a damaged node forwards the request to its leader)"
+                } else {
+                    "Error verifying the storage"
+                };
+                error.with_context(context)
+            })?
             .unwrap_or_default();
+
         let result = response.get("data").unwrap_or(&Value::Null);
         if cx.format == OutputFormat::Table {
             cx.print(&render_result(result))?;
@@ -59,10 +62,12 @@ fn render_result(result: &Value) -> String {
     let headings = ["Node", "Status", "Digest", "Bytes Read"];
     let mut rows = vec![headings.map(str::to_owned).to_vec()];
     let mut lines = Vec::new();
+
     let nodes = result.get("nodes").and_then(Value::as_array);
     for node in nodes.into_iter().flatten() {
-        let (name, detail) = (field(node, "node_id"), node.get("detail"));
-        if let Some(detail) = detail
+        let name = field(node, "node_id");
+        if let Some(detail) = node
+            .get("detail")
             .and_then(Value::as_str)
             .filter(|text| !text.is_empty())
         {
@@ -72,6 +77,7 @@ fn render_result(result: &Value) -> String {
         let bytes = field(node, "scrubbed_bytes");
         rows.push(vec![name, field(node, "status"), digest, bytes]);
     }
+
     lines.push(match result.get("index").and_then(Value::as_u64) {
         Some(index) => format!("Digests were computed at log index {index}."),
         None => "Digests were not compared: that needs a quorum.".to_owned(),

@@ -1,4 +1,4 @@
-//! What is printed in place of a request: `-output-curl-string` and `-output-policy`.
+//! Renders a request as text instead of sending it, for `-output-curl-string` and `-output-policy`.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use strongroom_kit::glob;
 
 use super::{CliClient, CliRequestError};
 
-/// Paths at which every operation needs `sudo`, here or in Vault.
+/// Paths at which every operation needs `sudo`, in Strongroom or in Vault.
 const SUDO_PATHS: &[&str] = &[
     "auth/token/accessors",
     "auth/token/revoke-orphan",
@@ -65,13 +65,14 @@ const SUDO_PATHS: &[&str] = &[
     "sys/storage/raft/snapshot-auto/location/*",
     "sys/storage/raft/verify",
 ];
-/// Paths at which only changes need it.
+/// Paths at which only writes need `sudo`.
 const SUDO_WRITE_PATHS: &[&str] = &["sys/managed-keys/*", "sys/storage/raft/feature-level"];
 
 #[derive(Clone)]
 pub(super) enum RequestPreview {
-    /// With curl's options for the connection.
+    /// A curl command line with these connection options.
     Curl(Vec<String>),
+    /// The ACL policy that the request needs.
     Policy,
 }
 
@@ -90,27 +91,33 @@ impl RequestPreview {
                 PemSource::Inline(_) => None,
             }
         }
-        let client = tls.client_identity.as_ref();
+
+        let identity = tls.client_identity.as_ref();
         let paths = [
             ("--cacert", tls.ca.as_ref().and_then(file)),
             ("--capath", tls.ca_dir.as_deref()),
-            ("--cert", client.and_then(|(cert, _)| file(cert))),
-            ("--key", client.and_then(|(_, key)| file(key))),
+            ("--cert", identity.and_then(|(cert, _)| file(cert))),
+            ("--key", identity.and_then(|(_, key)| file(key))),
             ("--unix-socket", socket),
         ];
-        let paths = paths.into_iter().filter_map(|(option, path)| {
+
+        let path_options = paths.into_iter().filter_map(|(option, path)| {
             Some(format!(
                 "{option} {}",
                 shell_quote(&path?.to_string_lossy())
             ))
         });
-        let insecure = tls.skip_verify.then(|| "--insecure".to_owned());
-        Self::Curl(insecure.into_iter().chain(paths).collect())
+        let mut options = Vec::new();
+        if tls.skip_verify {
+            options.push("--insecure".to_owned());
+        }
+        options.extend(path_options);
+        Self::Curl(options)
     }
 }
 
 impl CliClient {
-    /// The text for a request to `target`, an encoded path with its query.
+    /// Renders the preview of a request to `target`, an encoded path with its query.
     pub fn preview_request(
         &self,
         method: &Method,
@@ -123,7 +130,7 @@ impl CliClient {
         })
     }
 
-    /// The token stays out of it.
+    /// Renders a curl command. It obtains the token by command substitution, so the token itself is never printed.
     fn curl_command(
         &self,
         options: &[String],
@@ -136,6 +143,7 @@ impl CliClient {
         if method != Method::GET {
             words.push(format!("-X {method}"));
         }
+
         words.push("-H \"X-Vault-Request: true\"".to_owned());
         if self.token.is_some() {
             words.push("-H \"X-Vault-Token: $(strongroom print token)\"".to_owned());
@@ -147,6 +155,7 @@ impl CliClient {
             let value = String::from_utf8_lossy(value.as_bytes());
             words.push(format!("-H {}", shell_quote(&format!("{name}: {value}"))));
         }
+
         if let Some(PreviewBody::Json(body)) = data {
             words.push(format!("-d {}", shell_quote(body)));
         }
@@ -159,7 +168,7 @@ impl CliClient {
     }
 }
 
-/// In single quotes for a shell.
+/// Quotes `text` as one shell word.
 fn shell_quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }

@@ -1,4 +1,4 @@
-//! How to reach the server, from flags and Vault's environment variables.
+//! Resolves the client's connection settings from flags and Vault's environment variables.
 //!
 //! Precedence of every setting: flag, `STRONGROOM_…`, `VAULT_…`, `BAO_…`, default.
 
@@ -20,10 +20,10 @@ const DEFAULT_RETRIES: u32 = 2;
 
 pub(super) struct CliClientSettings {
     pub(super) client: HttpClient,
-    /// What URLs start with.
+    /// The base URL, without a trailing slash.
     pub(super) address: String,
     pub(super) headers: HeaderMap,
-    /// Least time between two requests.
+    /// Minimum time between two requests.
     pub(super) min_request_interval: Duration,
     pub(super) preview: RequestPreview,
 }
@@ -39,12 +39,14 @@ impl CliClientSettings {
         let address = address.as_deref().unwrap_or(DEFAULT_ADDRESS).trim();
         let socket = address.strip_prefix("unix://").map(PathBuf::from);
         let address = socket.as_ref().map_or(address, |_| UNIX_SOCKET_URL);
+
         let tls = tls_parameters(options, environment)?;
         let preview = if options.output_policy {
             RequestPreview::Policy
         } else {
             RequestPreview::curl(&tls, socket.as_deref())
         };
+
         let retries = parse_variable(environment, "MAX_RETRIES", |text| text.parse().ok())?;
         let mut client = HttpClient::new(HttpClientSettings {
             tls,
@@ -60,6 +62,7 @@ impl CliClientSettings {
         if options.disable_redirects || bool_variable(environment, "DISABLE_REDIRECTS")? {
             client.disable_redirects();
         }
+
         Ok(Self {
             client,
             address: address.trim_end_matches('/').to_owned(),
@@ -71,7 +74,7 @@ impl CliClientSettings {
     }
 }
 
-/// `VAULT_CLIENT_TIMEOUT`; as in Vault, 0 is the default.
+/// Reads `VAULT_CLIENT_TIMEOUT`. As in Vault, 0 selects the default.
 pub(crate) fn client_timeout(environment: &Environment) -> Result<Duration, CliError> {
     let timeout = parse_variable(environment, "CLIENT_TIMEOUT", |text| {
         parse_duration(text).ok()
@@ -81,7 +84,7 @@ pub(crate) fn client_timeout(environment: &Environment) -> Result<Duration, CliE
         .unwrap_or(DEFAULT_TIMEOUT))
 }
 
-/// A boolean variable.
+/// Reads a boolean environment variable; `false` if it is not set.
 pub(crate) fn bool_variable(environment: &Environment, suffix: &str) -> Result<bool, CliError> {
     parse_variable(environment, suffix, parse_bool).map(Option::unwrap_or_default)
 }
@@ -107,7 +110,7 @@ fn parse_variable<T>(
     parsed.transpose()
 }
 
-/// From `RATE[:BURST]`, in requests per second. Requests are spaced evenly, which keeps within any burst.
+/// Converts `RATE[:BURST]`, in requests per second, into the interval between requests. Evenly spaced requests stay within any burst limit.
 fn parse_rate_limit(text: &str) -> Option<Duration> {
     let rate = text.split_once(':').map_or(text, |(rate, _burst)| rate);
     Duration::try_from_secs_f64(rate.parse::<f64>().ok()?.recip()).ok()
@@ -122,7 +125,7 @@ fn tls_parameters(
             flag_or_variable(flag.as_ref(), environment, suffix).filter(|path| !path.is_empty());
         path.map(|path| PemSource::File(path.into()))
     };
-    let client = match (
+    let client_identity = match (
         file(&options.client_cert, "CLIENT_CERT"),
         file(&options.client_key, "CLIENT_KEY"),
     ) {
@@ -134,20 +137,22 @@ fn tls_parameters(
             ));
         }
     };
-    let inline = environment.find_prefixed("CACERT_BYTES");
-    let inline =
-        inline.map(|(_, text)| PemSource::Inline(Arc::new(Zeroizing::new(text.into_bytes()))));
+
+    let inline_ca = environment
+        .find_prefixed("CACERT_BYTES")
+        .map(|(_, text)| PemSource::Inline(Arc::new(Zeroizing::new(text.into_bytes()))));
     let server_name = flag_or_variable(
         options.tls_server_name.as_ref(),
         environment,
         "TLS_SERVER_NAME",
     );
+
     Ok(ClientTlsSettings {
-        ca: file(&options.ca_cert, "CACERT").or(inline),
+        ca: file(&options.ca_cert, "CACERT").or(inline_ca),
         ca_dir: flag_or_variable(options.ca_path.as_ref(), environment, "CAPATH").map(Into::into),
-        client_identity: client,
+        client_identity,
         server_name: server_name.filter(|name| !name.is_empty()),
-        // A value that is no boolean leaves verification on.
+        // A value that is not a boolean leaves verification on.
         skip_verify: !options.must_verify
             && (options.tls_skip_verify
                 || bool_variable(environment, "SKIP_VERIFY").unwrap_or(false)),
@@ -167,6 +172,7 @@ fn default_headers(
         }
         append_header(&mut headers, &name, &value)?;
     }
+
     for (name, flag, suffix) in [
         (NAMESPACE_HEADER, &options.namespace, "NAMESPACE"),
         (WRAP_TTL_HEADER, &options.wrap_ttl, "WRAP_TTL"),
@@ -175,33 +181,37 @@ fn default_headers(
             append_header(&mut headers, name.as_str(), &value)?;
         }
     }
-    let from_variable = environment
-        .find_prefixed("MFA")
-        .filter(|_| options.mfa.is_empty());
-    let from_variable = from_variable.map(|(_, credentials)| credentials);
-    for credentials in options.mfa.iter().chain(&from_variable) {
+
+    if options.mfa.is_empty()
+        && let Some((_, credentials)) = environment.find_prefixed("MFA")
+    {
+        append_header(&mut headers, "x-vault-mfa", &credentials)?;
+    }
+    for credentials in &options.mfa {
         append_header(&mut headers, "x-vault-mfa", credentials)?;
     }
+
     if options.policy_override {
         append_header(&mut headers, "x-vault-policy-override", "true")?;
     }
     Ok(headers)
 }
 
-/// Those of `VAULT_HEADERS` and of `-header`, which replaces one of the same name.
+/// Collects the headers of `VAULT_HEADERS` and `-header`. The flag overrides a header of the same name in the variable.
 fn custom_headers(
     options: &ServerOptions,
     environment: &Environment,
 ) -> Result<Vec<(String, String)>, CliError> {
     let mut from_variable = BTreeMap::<String, String>::new();
     if let Some((name, text)) = environment.find_prefixed("HEADERS") {
-        // Without the value: it often has credentials for a gateway.
+        // The error omits the value, which often contains credentials for a gateway.
         from_variable = serde_json::from_str(&text).map_err(|_| {
             CliError::Remote(format!(
                 "could not parse {name}: it must be a JSON object of strings"
             ))
         })?;
     }
+
     let mut headers = Vec::new();
     for header in &options.header {
         let (name, value) = header.split_once('=').ok_or_else(|| {

@@ -36,7 +36,7 @@ use super::{
 };
 use crate::flag_values::parse_duration;
 
-/// Largest file of a bundle, bytes. A target that reaches it is no longer captured.
+/// Size limit of each file in a bundle. A target that reaches it is no longer captured.
 const MAX_FILE_BYTES: usize = 64 << 20;
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a wait checks for Ctrl-C.
@@ -53,7 +53,7 @@ enum DebugTarget {
     ReplicationStatus,
     ServerStatus,
     Log,
-    // Vault's profiles of Go.
+    // Vault's Go profiles: accepted, but ignored.
     #[value(hide = true)]
     Pprof,
 }
@@ -62,11 +62,11 @@ enum DebugTarget {
 struct DebugProbe {
     target: DebugTarget,
     file: &'static str,
-    /// The field of a sample for each path; empty: the response's fields are the sample's.
+    /// Pairs of a sample's field and the API path that fills it. With an empty field name, the response's fields are merged into the sample.
     endpoints: &'static [(&'static str, &'static str)],
 }
 
-/// With Vault's names for files and fields.
+/// File and field names are those of Vault's bundles.
 const PROBES: &[DebugProbe] = &[
     DebugProbe {
         target: DebugTarget::Config,
@@ -139,7 +139,7 @@ pub struct DebugCommand {
     compress: Option<bool>,
 }
 
-/// What has been captured.
+/// The files captured so far, and the errors that occurred.
 #[derive(Default)]
 struct DebugCapture {
     files: BTreeMap<&'static str, Vec<u8>>,
@@ -152,12 +152,14 @@ impl RunCommand for DebugCommand {
         self.interval = self.interval.max(MIN_INTERVAL);
         self.metrics_interval = self.metrics_interval.max(MIN_INTERVAL);
         let targets = self.selected_targets(cx)?;
+
         let mut api = cx.api()?;
         api.disable_wrapping();
         let status = api.get("sys/seal-status");
         let status =
             status.map_err(|error| error.with_context("Error connecting to the server"))?;
         api.disable_retries();
+
         let started = clock::rfc3339(clock::now_ms() / 1000 * 1000);
         let name = format!("strongroom-debug-{}", started.replace(':', "-"));
         let path = self.output.take().unwrap_or_else(|| name.into());
@@ -167,6 +169,7 @@ impl RunCommand for DebugCommand {
             "Capturing for {duration}; press Ctrl-C to stop early."
         ));
         let mut capture = self.capture(&mut api, &targets)?;
+
         let index = json!({
             "version": 1,
             "vault_address": api.address(),
@@ -183,6 +186,7 @@ impl RunCommand for DebugCommand {
         capture
             .files
             .insert("index.json", format!("{index:#}\n").into_bytes());
+
         let files = capture.files.into_iter().map(|(name, content)| {
             (
                 name,
@@ -223,21 +227,28 @@ impl DebugCommand {
         targets: &BTreeSet<DebugTarget>,
     ) -> Result<DebugCapture, CliError> {
         let interrupted = Arc::new(AtomicBool::new(false));
-        // In this order: the second Ctrl-C exits.
+        // The order of registration makes the first Ctrl-C set the flag and the second one exit.
         flag::register_conditional_shutdown(SIGINT, 130, Arc::clone(&interrupted))
             .and_then(|_| flag::register(SIGINT, Arc::clone(&interrupted)))
             .map_err(|error| CliError::Local(format!("handling Ctrl-C failed: {error}")))?;
-        let (mut log_api, stop) = (api.try_clone()?, CancellationToken::new());
+
+        let mut log_api = api.try_clone()?;
+        let stop = CancellationToken::new();
         let mut log = CapturedLog::default();
         let has_log = targets.contains(&DebugTarget::Log);
         let (mut capture, log_result) = std::thread::scope(|scope| {
             let follow =
                 || monitor::follow_log(&mut log_api, "debug", &self.log_format, &mut log, &stop);
-            let log_thread = has_log.then(|| scope.spawn(follow));
+            let log_thread = if has_log {
+                Some(scope.spawn(follow))
+            } else {
+                None
+            };
             let capture = self.poll_targets(api, targets, &interrupted);
             stop.cancel();
             (capture, log_thread.map(|thread| thread.join()))
         });
+
         match log_result {
             None => return Ok(capture),
             Some(Ok(Ok(()))) => {}
@@ -246,7 +257,8 @@ impl DebugCommand {
             }
             Some(Err(panic)) => std::panic::resume_unwind(panic),
         }
-        // A token in a line that was cut off would not be recognized.
+
+        // Drop an incomplete last line: redaction would not recognize a truncated token in it.
         let last_newline = log.0.iter().rposition(|byte| *byte == b'\n');
         log.0.truncate(last_newline.map_or(0, |index| index + 1));
         capture.files.insert("strongroom.log", log.0);
@@ -265,12 +277,14 @@ impl DebugCommand {
             .iter()
             .filter(|probe| targets.contains(&probe.target));
         let mut schedule: Vec<_> = probes.map(|probe| (probe, Duration::ZERO)).collect();
+
         let started_at = Instant::now();
         loop {
             let elapsed = started_at.elapsed().min(self.duration);
             for (probe, due) in schedule.iter_mut().filter(|(_, due)| *due <= elapsed) {
-                let is_below_limit = capture.append_sample(api, probe);
-                *due = if !is_below_limit || probe.target == DebugTarget::Config {
+                let file_state = capture.append_sample(api, probe);
+                *due = if file_state == SampleFileState::Full || probe.target == DebugTarget::Config
+                {
                     Duration::MAX
                 } else if probe.target == DebugTarget::Metrics {
                     elapsed.max(*due + self.metrics_interval)
@@ -283,6 +297,8 @@ impl DebugCommand {
             }
             std::thread::sleep(INTERRUPT_POLL_INTERVAL);
         }
+
+        // Close the JSON array in each file.
         for samples in capture.files.values_mut() {
             samples.extend_from_slice(b"\n]\n");
         }
@@ -290,9 +306,16 @@ impl DebugCommand {
     }
 }
 
+/// Whether a probe's file has reached [`MAX_FILE_BYTES`].
+#[derive(PartialEq, Eq)]
+enum SampleFileState {
+    HasRoom,
+    Full,
+}
+
 impl DebugCapture {
-    /// Appends a sample to the probe's JSON array, which is left open. `false`: the file is full.
-    fn append_sample(&mut self, api: &mut CliClient, probe: &DebugProbe) -> bool {
+    /// Appends a sample to the probe's JSON array, which is left open.
+    fn append_sample(&mut self, api: &mut CliClient, probe: &DebugProbe) -> SampleFileState {
         let mut sample = Map::new();
         for (field, path) in probe.endpoints {
             match read_endpoint(api, path) {
@@ -302,25 +325,28 @@ impl DebugCapture {
             }
         }
         if sample.is_empty() {
-            return true;
+            return SampleFileState::HasRoom;
         }
+
         redact::request_paths(&mut sample);
         sample.insert(
             "timestamp".to_owned(),
             clock::rfc3339(clock::now_ms()).into(),
         );
+
         let file = self.files.entry(probe.file).or_default();
         file.extend_from_slice(if file.is_empty() { b"[\n" } else { b",\n" });
         file.extend_from_slice(format!("{:#}", Value::Object(sample)).as_bytes());
         if file.len() >= MAX_FILE_BYTES {
             self.errors
                 .insert(probe.file, size_limit_error().to_string());
+            return SampleFileState::Full;
         }
-        file.len() < MAX_FILE_BYTES
+        SampleFileState::HasRoom
     }
 }
 
-/// The `data` of the response, or all of it where there is no envelope.
+/// Reads an endpoint and returns the `data` of its response, or the whole response if it has no envelope.
 fn read_endpoint(api: &mut CliClient, path: &str) -> Result<Value, CliRequestError> {
     let status_parameters: &[&str] = match path {
         "sys/health" => &[
@@ -341,7 +367,7 @@ fn read_endpoint(api: &mut CliClient, path: &str) -> Result<Value, CliRequestErr
     Ok(data.map(Value::take).unwrap_or(response))
 }
 
-/// An error in one line.
+/// Formats an error as a single line.
 fn one_line_error(error: &CliRequestError) -> String {
     let text = if let CliRequestError::Status { status, errors, .. } = error {
         format!(

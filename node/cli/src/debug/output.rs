@@ -19,7 +19,7 @@ pub(super) struct DebugBundleWriter {
 }
 
 impl DebugBundleWriter {
-    /// Creates it now, so that a wrong path is reported before the capture. Never replaces anything.
+    /// Creates the file or directory immediately, so that a bad path is reported before the capture. Never overwrites an existing path.
     pub(super) fn create(mut path: PathBuf, compress: bool) -> Result<Self, CliError> {
         if compress && archive_stem(&path).is_none() {
             path.as_mut_os_string().push(".tar.gz");
@@ -33,7 +33,7 @@ impl DebugBundleWriter {
         Ok(Self { path, archive })
     }
 
-    /// Writes the files by name, and returns the path of the bundle.
+    /// Writes each pair of file name and content, and returns the path of the bundle.
     pub(super) fn write(
         self,
         mut files: impl Iterator<Item = (&'static str, String)>,
@@ -43,7 +43,7 @@ impl DebugBundleWriter {
             Some(file) => {
                 let folder = archive_stem(&path).unwrap_or("strongroom-debug");
                 write_archive(file, folder, files).inspect_err(|_| {
-                    // The first error is the one to report.
+                    // The write error is reported, not a failure to clean up.
                     let _ = fs::remove_file(&path);
                 })
             }
@@ -56,7 +56,7 @@ impl DebugBundleWriter {
     }
 }
 
-/// The file name without the extension of an archive, if it has one.
+/// The file name without `.tar.gz` or `.tgz`; `None` if it has neither extension.
 fn archive_stem(path: &Path) -> Option<&str> {
     let name = path.file_name()?.to_str()?;
     name.strip_suffix(".tar.gz")

@@ -1,18 +1,18 @@
-//! Removes from a support bundle what its reader must not get: tokens, passwords in URLs, and the names of secrets.
+//! Redacts sensitive data from a support bundle: tokens, passwords in URLs, and the names of secrets.
 
 use serde_json::{Map, Value};
 
-/// The field of a sample that has the requests in flight.
+/// The field of a sample that lists the requests in flight.
 pub(super) const REQUESTS_FIELD: &str = "in_flight_requests";
 const REDACTED: &str = "[redacted]";
-/// What the tokens of Vault and OpenBao start with.
+/// The prefixes of Vault and OpenBao tokens.
 const TOKEN_PREFIXES: [&str; 6] = ["hvs.", "hvb.", "hvr.", "s.", "b.", "r."];
-/// Fewest random characters after the prefix.
+/// Minimum number of random characters after a token's prefix.
 const MIN_TOKEN_RANDOM_CHARS: usize = 24;
-/// A shorter custom token, such as a development server's `root`, is an ordinary word too.
+/// A shorter custom token, such as a development server's `root`, is not redacted because it may also be an ordinary word.
 const MIN_CUSTOM_TOKEN_LEN: usize = 8;
 
-/// `text` without `own_token`, anything in the form of a token, and credentials in URLs.
+/// Redacts `own_token`, anything in the form of a token, and credentials in URLs.
 pub(super) fn text(text: &str, own_token: Option<&str>) -> String {
     let text = match own_token.filter(|token| token.len() >= MIN_CUSTOM_TOKEN_LEN) {
         Some(token) => redact_url_credentials(&text.replace(token, REDACTED)),
@@ -27,7 +27,7 @@ pub(super) fn text(text: &str, own_token: Option<&str>) -> String {
     redacted
 }
 
-/// Cuts the path of each request in flight after its mount or endpoint: the rest names a secret, a user or a token.
+/// Truncates the path of each request in flight after its mount or endpoint, because the rest names a secret, a user or a token.
 pub(super) fn request_paths(sample: &mut Map<String, Value>) {
     let requests = sample
         .get_mut(REQUESTS_FIELD)
@@ -47,7 +47,11 @@ fn is_token(word: &str) -> bool {
     let mut suffixes = TOKEN_PREFIXES.iter().filter_map(|prefix| {
         // The current prefixes are distinctive enough to be found inside a word.
         let (before, rest) = word.split_once(prefix)?;
-        (before.is_empty() || prefix.starts_with("hv")).then_some(rest)
+        if before.is_empty() || prefix.starts_with("hv") {
+            Some(rest)
+        } else {
+            None
+        }
     });
     suffixes.any(|rest| {
         rest.split('.')

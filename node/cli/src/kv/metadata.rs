@@ -1,4 +1,4 @@
-//! `kv metadata …`.
+//! The `kv metadata` commands, for KV version 2.
 
 use clap::{Args, Subcommand};
 use http::Method;
@@ -50,7 +50,7 @@ impl RunCommand for KvMetadataCommand {
     }
 }
 
-/// The server, and the path of a secret's metadata.
+/// Returns a client and the API path of a secret's metadata.
 fn resolve_metadata_path(
     cx: &CommandContext<'_>,
     path_args: &KvPathArgs,
@@ -69,12 +69,12 @@ fn resolve_metadata_path(
 #[derive(Args)]
 pub struct KvMetadataDeleteCommand {
     #[command(flatten)]
-    named: KvPathArgs,
+    path_args: KvPathArgs,
 }
 
 impl RunCommand for KvMetadataDeleteCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let (mut api, path) = resolve_metadata_path(cx, &self.named)?;
+        let (mut api, path) = resolve_metadata_path(cx, &self.path_args)?;
         let response = api.call(Method::DELETE, &path, None);
         print_delete_result(cx, &path, response)
     }
@@ -84,23 +84,25 @@ impl RunCommand for KvMetadataDeleteCommand {
 #[derive(Args)]
 pub struct KvMetadataGetCommand {
     #[command(flatten)]
-    named: KvPathArgs,
+    path_args: KvPathArgs,
 }
 
 impl RunCommand for KvMetadataGetCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let (mut api, path) = resolve_metadata_path(cx, &self.named)?;
+        let (mut api, path) = resolve_metadata_path(cx, &self.path_args)?;
         let mut response =
             read_secret(&mut api, &path, None)?.ok_or_else(|| not_found_error(&path))?;
         if cx.format != OutputFormat::Table {
             return response::print(cx, &response);
         }
+
         response::print_warnings(cx, &response);
         let metadata = response.get_mut("data").and_then(Value::as_object_mut);
         let mut metadata = metadata.map(std::mem::take).unwrap_or_default();
         let versions = metadata.remove("versions");
         let mut text = path_heading("Metadata Path", &path);
         text.push_str(&render_section("Metadata", &Value::Object(metadata)));
+
         let mut versions: Vec<(u64, &Value)> = versions
             .as_ref()
             .and_then(Value::as_object)
@@ -136,7 +138,7 @@ struct KvMetadataArgs {
 }
 
 impl KvMetadataArgs {
-    /// `removed` are names of custom metadata that are to go.
+    /// Builds the request body. `removed_keys` are the custom metadata keys to remove, which are sent as null.
     fn into_body(self, removed_keys: Vec<String>) -> Value {
         let mut body = flags_to_body(&self);
         let custom = self.custom_metadata.into_iter();
@@ -144,7 +146,9 @@ impl KvMetadataArgs {
             .map(|(name, value)| (name, Value::from(value)))
             .collect();
         custom.extend(removed_keys.into_iter().map(|name| (name, Value::Null)));
-        if let Some(body) = body.as_object_mut().filter(|_| !custom.is_empty()) {
+        if !custom.is_empty()
+            && let Some(body) = body.as_object_mut()
+        {
             body.insert("custom_metadata".to_owned(), Value::Object(custom));
         }
         body
@@ -157,12 +161,12 @@ pub struct KvMetadataPutCommand {
     #[command(flatten)]
     settings: KvMetadataArgs,
     #[command(flatten)]
-    named: KvPathArgs,
+    path_args: KvPathArgs,
 }
 
 impl RunCommand for KvMetadataPutCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let (mut api, path) = resolve_metadata_path(cx, &self.named)?;
+        let (mut api, path) = resolve_metadata_path(cx, &self.path_args)?;
         let response = api.call(
             Method::PUT,
             &path,
@@ -181,12 +185,12 @@ pub struct KvMetadataPatchCommand {
     #[arg(long, value_name = "KEY")]
     remove_custom_metadata: Vec<String>,
     #[command(flatten)]
-    named: KvPathArgs,
+    path_args: KvPathArgs,
 }
 
 impl RunCommand for KvMetadataPatchCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let (mut api, path) = resolve_metadata_path(cx, &self.named)?;
+        let (mut api, path) = resolve_metadata_path(cx, &self.path_args)?;
         let body = self.settings.into_body(self.remove_custom_metadata);
         let response = api.call(Method::PATCH, &path, Some(&body));
         print_write_result(cx, &path, response)

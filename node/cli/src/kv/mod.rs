@@ -1,4 +1,4 @@
-//! `kv …`: asks the server which version a store is, then uses the right paths.
+//! The `kv` commands, which look up the KV version of a mount and then use that version's API paths.
 
 mod metadata;
 mod versions;
@@ -103,18 +103,18 @@ impl KvPathArgs {
     }
 }
 
-/// Where a secret is.
+/// A secret's path, split into its mount and the rest.
 struct KvSecretLocation {
-    /// As typed, for messages.
+    /// The path as the user typed it, for messages.
     display_path: String,
     mount: String,
     relative_path: String,
-    /// The store keeps versions.
+    /// The mount is KV version 2.
     is_versioned: bool,
 }
 
 impl KvSecretLocation {
-    /// The path to use; `part` is `data`, `metadata` and so on, which only stores with versions have.
+    /// Builds the API path. `prefix`, such as `data` or `metadata`, is inserted only for KV version 2.
     fn api_path(&self, prefix: &str) -> String {
         let prefix = if self.is_versioned { prefix } else { "" };
         let segments = [self.mount.as_str(), prefix, self.relative_path.as_str()];
@@ -126,7 +126,7 @@ impl KvSecretLocation {
     }
 }
 
-/// Asks where the mount of a path ends and of which version it is.
+/// Queries the server for the mount that contains a path, and for that mount's KV version.
 fn locate(
     api: &mut CliClient,
     mount: Option<&str>,
@@ -135,9 +135,10 @@ fn locate(
     let explicit_mount = mount.map(sanitize_path);
     let display_path = sanitize_path(path);
     let lookup_path = explicit_mount.as_deref().unwrap_or(&display_path);
+
     let response = match api.get_preflight(&format!("sys/internal/ui/mounts/{lookup_path}")) {
         Ok(response) => response.unwrap_or_default(),
-        // A server without that path has only stores without versions.
+        // A server without this endpoint supports only KV version 1.
         Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {
             return Ok(KvSecretLocation {
                 relative_path: display_path.clone(),
@@ -148,6 +149,7 @@ fn locate(
         }
         Err(error) => return Err(error.with_context("")),
     };
+
     let mount = response
         .pointer("/data/path")
         .and_then(Value::as_str)
@@ -169,7 +171,7 @@ fn locate(
     })
 }
 
-/// Reads a secret, or one version of it; `None` if there is none.
+/// Reads a secret, or one version of it; `None` if it does not exist.
 fn read_secret(
     api: &mut CliClient,
     path: &str,
@@ -193,17 +195,22 @@ pub struct KvGetCommand {
     #[arg(long, value_name = "NUMBER")]
     version: Option<u64>,
     #[command(flatten)]
-    named: KvPathArgs,
+    path_args: KvPathArgs,
 }
 
 impl RunCommand for KvGetCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
-        let location = self.named.locate(&mut api)?;
+        let location = self.path_args.locate(&mut api)?;
         let path = location.api_path("data");
-        let version = self.version.filter(|_| location.is_versioned);
+        let version = if location.is_versioned {
+            self.version
+        } else {
+            None
+        };
         let response =
             read_secret(&mut api, &path, version)?.ok_or_else(|| not_found_error(&path))?;
+
         if is_wrapped(&response) {
             return response::print(cx, &response);
         }
@@ -231,7 +238,9 @@ fn print_version(
     response: &Value,
 ) -> Result<(), CliError> {
     let object_at = |name| response.pointer(name).filter(|part| part.is_object());
-    let (data, metadata) = (object_at("/data/data"), object_at("/data/metadata"));
+    let data = object_at("/data/data");
+    let metadata = object_at("/data/metadata");
+
     if let Some(field) = cx.field.clone() {
         let data = data.ok_or_else(|| CliError::Remote(format!("No data found at {path}")))?;
         return match data.get(&field) {
@@ -244,6 +253,7 @@ fn print_version(
     if cx.format != OutputFormat::Table {
         return response::print(cx, response);
     }
+
     response::print_warnings(cx, response);
     let mut text = path_heading("Secret Path", path);
     if let Some(metadata) = metadata {
@@ -260,7 +270,7 @@ fn path_heading(title: &str, path: &str) -> String {
     format!("{}{path}\n\n", render_heading(title, path.chars().count()))
 }
 
-/// A heading and the fields of an object, sorted.
+/// Renders a heading, followed by the fields of an object in sorted order.
 fn render_section(title: &str, object: &Value) -> String {
     let mut fields: Vec<(String, String)> = object
         .as_object()
@@ -269,7 +279,7 @@ fn render_section(title: &str, object: &Value) -> String {
         .map(|(name, value)| (name.clone(), response::display_field_value(name, value)))
         .collect();
     fields.sort();
-    // As wide as the line under the heading would be if the longest key were in it.
+    // The heading is as wide as the longest key plus the header of the value column.
     let longest = fields.iter().map(|(name, _)| name.chars().count()).max();
     let width = longest.unwrap_or(0) + "    Value".len();
     format!(
@@ -279,7 +289,7 @@ fn render_section(title: &str, object: &Value) -> String {
     )
 }
 
-/// What the server says of a version that was written.
+/// Prints the metadata that the server returned for a newly written version.
 fn print_written_version(
     cx: &mut CommandContext<'_>,
     path: &str,
@@ -302,7 +312,7 @@ pub struct KvPutCommand {
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     cas: Option<i64>,
     #[command(flatten)]
-    named: KvPathArgs,
+    path_args: KvPathArgs,
     /// Fields to write, as KEY=VALUE, KEY=@FILE or KEY=-.
     #[arg(value_name = "K=V")]
     data: Vec<String>,
@@ -312,7 +322,7 @@ impl RunCommand for KvPutCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let data = parse_required_pairs(cx, &self.data)?;
         let mut api = cx.api()?;
-        let location = self.named.locate(&mut api)?;
+        let location = self.path_args.locate(&mut api)?;
         let path = location.api_path("data");
         if !location.is_versioned {
             return logical::write_and_print(cx, &mut api, &path, &Value::Object(data));
@@ -336,7 +346,7 @@ fn parse_required_pairs(
     parse_pairs(cx, data)
 }
 
-/// The body that writes a version; only if `cas` is the newest, where it is given.
+/// Builds the body of a KV version 2 write. With `cas`, the write succeeds only if that is the current version.
 fn write_body(data: &Map<String, Value>, cas: Option<i64>) -> Value {
     let options = cas.map_or_else(|| json!({}), |cas| json!({ "cas": cas }));
     json!({"data": data, "options": options})
@@ -364,7 +374,7 @@ pub struct KvPatchCommand {
     #[arg(long, value_name = "KEY")]
     remove_data: Vec<String>,
     #[command(flatten)]
-    named: KvPathArgs,
+    path_args: KvPathArgs,
     /// Fields to write, as KEY=VALUE, KEY=@FILE or KEY=-.
     #[arg(value_name = "K=V")]
     data: Vec<String>,
@@ -376,10 +386,11 @@ impl RunCommand for KvPatchCommand {
             return Err(CliError::Local("Must supply data".to_owned()));
         }
         let mut changes = parse_pairs(cx, &self.data)?;
-        // As in a merge patch, null removes.
+        // As in a JSON merge patch, null removes a field.
         changes.extend(self.remove_data.into_iter().map(|name| (name, Value::Null)));
+
         let mut api = cx.api()?;
-        let location = self.named.locate(&mut api)?;
+        let location = self.path_args.locate(&mut api)?;
         if !location.is_versioned {
             return Err(CliError::Remote(
                 "kv patch needs a KV version 2 mount".to_owned(),
@@ -387,13 +398,14 @@ impl RunCommand for KvPatchCommand {
         }
         let path = location.api_path("data");
         let cas = self.cas.filter(|cas| *cas > 0);
+
         if self.method != Some(KvPatchMethod::Rw) {
             let response = api.call(Method::PATCH, &path, Some(&write_body(&changes, cas)));
             match response {
                 Ok(response) => {
                     return print_written_version(cx, &path, &response.unwrap_or_default());
                 }
-                // Not allowed, or not known: reading and writing may be.
+                // PATCH is denied or unsupported, but a read and a write may still succeed.
                 Err(error)
                     if self.method.is_none()
                         && error.status().is_some_and(|status| {
@@ -407,10 +419,12 @@ impl RunCommand for KvPatchCommand {
                 }
             }
         }
+
         let response = read_modify_write(&mut api, &path, changes, cas)?;
         if self.method.is_none() {
             cx.print_stderr(&format!(
-                "Data was written to {path} by a read and a write. With the \"patch\" capability in the token's policy, one PATCH request would do."
+                "Data was written to {path} by a read and a write. With the \"patch\" capability \
+                 in the token's policy, one PATCH request would do."
             ));
         }
         print_written_version(cx, &path, &response)

@@ -1,4 +1,4 @@
-//! `kv delete|undelete|destroy|rollback`: what happens to versions.
+//! The `kv delete`, `undelete`, `destroy` and `rollback` commands, which act on versions of a secret.
 
 use clap::Args;
 use http::Method;
@@ -19,13 +19,13 @@ pub struct KvDeleteCommand {
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',')]
     versions: Vec<u64>,
     #[command(flatten)]
-    named: KvPathArgs,
+    path_args: KvPathArgs,
 }
 
 impl RunCommand for KvDeleteCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
-        let location = self.named.locate(&mut api)?;
+        let location = self.path_args.locate(&mut api)?;
         let path = location.api_path("data");
         let response = if self.versions.is_empty() || !location.is_versioned {
             api.call(Method::DELETE, &path, None)
@@ -42,7 +42,7 @@ impl RunCommand for KvDeleteCommand {
     }
 }
 
-/// As Vault's client sends them.
+/// Builds a request body with the version numbers as strings, as Vault's client sends them.
 fn versions_body(versions: &[u64]) -> Value {
     let versions: Vec<String> = versions.iter().map(u64::to_string).collect();
     json!({ "versions": versions })
@@ -55,7 +55,7 @@ struct KvVersionsArgs {
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',', required = true)]
     versions: Vec<u64>,
     #[command(flatten)]
-    named: KvPathArgs,
+    path_args: KvPathArgs,
 }
 
 impl KvVersionsArgs {
@@ -66,7 +66,7 @@ impl KvVersionsArgs {
         operation_name: &str,
     ) -> Result<(), CliError> {
         let mut api = cx.api()?;
-        let location = self.named.locate(&mut api)?;
+        let location = self.path_args.locate(&mut api)?;
         if !location.is_versioned {
             return Err(CliError::Local(format!(
                 "{operation_name} not supported on KV Version 1"
@@ -82,12 +82,12 @@ impl KvVersionsArgs {
 #[derive(Args)]
 pub struct KvUndeleteCommand {
     #[command(flatten)]
-    which: KvVersionsArgs,
+    args: KvVersionsArgs,
 }
 
 impl RunCommand for KvUndeleteCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        self.which.send(cx, "undelete", "Undelete")
+        self.args.send(cx, "undelete", "Undelete")
     }
 }
 
@@ -95,12 +95,12 @@ impl RunCommand for KvUndeleteCommand {
 #[derive(Args)]
 pub struct KvDestroyCommand {
     #[command(flatten)]
-    which: KvVersionsArgs,
+    args: KvVersionsArgs,
 }
 
 impl RunCommand for KvDestroyCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        self.which.send(cx, "destroy", "Destroy")
+        self.args.send(cx, "destroy", "Destroy")
     }
 }
 
@@ -111,18 +111,19 @@ pub struct KvRollbackCommand {
     #[arg(long, value_name = "NUMBER")]
     version: u64,
     #[command(flatten)]
-    named: KvPathArgs,
+    path_args: KvPathArgs,
 }
 
 impl RunCommand for KvRollbackCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let mut api = cx.api()?;
-        let location = self.named.locate(&mut api)?;
+        let location = self.path_args.locate(&mut api)?;
         if !location.is_versioned {
             return Err(CliError::Remote(
                 "kv rollback needs a KV version 2 mount".to_owned(),
             ));
         }
+
         let path = location.api_path("data");
         let latest = read_secret(&mut api, &path, None)?.ok_or_else(|| not_found_error(&path))?;
         let target_version = read_secret(&mut api, &path, Some(self.version))?
@@ -138,6 +139,7 @@ impl RunCommand for KvRollbackCommand {
                 "That version was {state}, so it cannot be restored by a rollback"
             )));
         };
+
         let cas = latest
             .pointer("/data/metadata/version")
             .and_then(Value::as_i64);

@@ -1,6 +1,6 @@
-//! Settings and roles of auth methods. What a server never shows (passwords, secret IDs, keys) is reported.
+//! Copies the settings and roles of auth methods. Values that a server never returns (passwords, secret IDs, keys) are reported instead.
 //!
-//! A role is copied whole or not at all. Settings and mappings apply to logins with any role, so if one fails, the auth method is held back.
+//! A role is copied completely or not at all. Settings and mappings apply to logins with any role, so if one of them fails to copy, logins at the auth method stay blocked.
 
 use std::collections::BTreeSet;
 
@@ -16,27 +16,50 @@ use super::{
     settings::is_unset,
 };
 
-/// Type, paths of settings, folders of mappings, and folders of roles.
-type AuthMethodLayout = (&'static str, RelativePaths, RelativePaths, RelativePaths);
 type RelativePaths = &'static [&'static str];
+
+/// The paths of an auth method's data, relative to its mount.
+struct AuthMethodLayout {
+    kind: &'static str,
+    /// Paths of single configuration items.
+    settings: RelativePaths,
+    /// Folders of items that apply to logins with any role, such as group mappings.
+    mappings: RelativePaths,
+    /// Folders of roles.
+    roles: RelativePaths,
+}
+
+const fn layout(
+    kind: &'static str,
+    settings: RelativePaths,
+    mappings: RelativePaths,
+    roles: RelativePaths,
+) -> AuthMethodLayout {
+    AuthMethodLayout {
+        kind,
+        settings,
+        mappings,
+        roles,
+    }
+}
 
 #[rustfmt::skip]
 const AUTH_METHOD_LAYOUTS: [AuthMethodLayout; 12] = [
-    ("approle",    &[],                                   &[],                           &["role/"]),
-    ("aws",        &["config/client", "config/identity"], &["config/sts/"],              &["role/"]),
-    ("azure",      &["config"],                           &[],                           &["role/"]),
-    ("cert",       &["config"],                           &[],                           &["certs/"]),
-    ("gcp",        &["config"],                           &[],                           &["role/"]),
-    ("github",     &["config"],                           &["map/teams/", "map/users/"], &[]),
-    ("jwt",        &["config"],                           &[],                           &["role/"]),
-    ("kubernetes", &["config"],                           &[],                           &["role/"]),
-    ("ldap",       &["config"],                           &["groups/", "users/"],        &[]),
-    ("oidc",       &["config"],                           &[],                           &["role/"]),
-    ("token",      &[],                                   &[],                           &["roles/"]),
-    ("userpass",   &[],                                   &[],                           &["users/"]),
+    layout("approle",    &[],                                   &[],                           &["role/"]),
+    layout("aws",        &["config/client", "config/identity"], &["config/sts/"],              &["role/"]),
+    layout("azure",      &["config"],                           &[],                           &["role/"]),
+    layout("cert",       &["config"],                           &[],                           &["certs/"]),
+    layout("gcp",        &["config"],                           &[],                           &["role/"]),
+    layout("github",     &["config"],                           &["map/teams/", "map/users/"], &[]),
+    layout("jwt",        &["config"],                           &[],                           &["role/"]),
+    layout("kubernetes", &["config"],                           &[],                           &["role/"]),
+    layout("ldap",       &["config"],                           &["groups/", "users/"],        &[]),
+    layout("oidc",       &["config"],                           &[],                           &["role/"]),
+    layout("token",      &[],                                   &[],                           &["roles/"]),
+    layout("userpass",   &[],                                   &[],                           &["users/"]),
 ];
 
-/// Fields that are shown and not set, or are about the server itself.
+/// Fields that are not copied because they are read-only or describe the server itself.
 const DERIVED_FIELDS: [&str; 6] = [
     "local_secret_ids",
     "name",
@@ -45,7 +68,7 @@ const DERIVED_FIELDS: [&str; 6] = [
     "status",
     "token_reviewer_jwt_set",
 ];
-/// A setting, and the secret that belongs to it.
+/// Pairs of a readable setting and the write-only secret that accompanies it.
 const UNREADABLE_SECRETS: [(&str, &str); 7] = [
     ("access_key", "secret_key"),
     ("binddn", "bindpass"),
@@ -55,7 +78,7 @@ const UNREADABLE_SECRETS: [(&str, &str); 7] = [
     ("oidc_client_id", "oidc_client_secret"),
     ("token_reviewer_jwt_set", "token_reviewer_jwt"),
 ];
-/// Parts of the `credentials` of `gcp`, which are shown and not set.
+/// Read-only fields that the `gcp` method derives from its `credentials`.
 const GCP_CREDENTIAL_FIELDS: [&str; 4] =
     ["client_email", "client_id", "private_key_id", "project_id"];
 /// Settings that Strongroom does not have and that restrict no login. They are left out and reported.
@@ -77,7 +100,7 @@ const DROPPED_SETTINGS: [&str; 12] = [
 fn find_layout(kind: &str) -> Option<AuthMethodLayout> {
     AUTH_METHOD_LAYOUTS
         .into_iter()
-        .find(|(name, ..)| *name == kind)
+        .find(|layout| layout.kind == kind)
 }
 
 pub(super) fn is_supported(kind: &str) -> bool {
@@ -86,11 +109,13 @@ pub(super) fn is_supported(kind: &str) -> bool {
 
 impl ServerMigration {
     pub(super) fn copy_auth_method(&mut self, mount: &MigratedMount) -> Result<(), MigrateError> {
-        let (mount_path, kind) = (mount.path.as_str(), mount.kind.as_str());
-        let Some((_, settings, mappings, roles)) = find_layout(kind) else {
+        let mount_path = mount.path.as_str();
+        let kind = mount.kind.as_str();
+        let Some(layout) = find_layout(kind) else {
             self.keep_logins_blocked(mount_path, "roles of this auth method are not copied");
             return Ok(());
         };
+
         if kind == "cert" {
             match self.check_crls(mount_path) {
                 Err(MigrateError::ItemFailed(reason)) => {
@@ -100,16 +125,18 @@ impl ServerMigration {
                 other => other?,
             }
         }
-        for path in settings {
+
+        for path in layout.settings {
             let path = format!("{mount_path}{path}");
             let is_copied = self.migrate_item(&path, |this| this.copy_auth_config(mount, &path))?;
-            // Without a configuration, these two accept no login. One with a client secret has to be written by an operator.
+            // These two methods accept no login without a configuration, so they need no block. An operator has to write a configuration that has a client secret.
             let needs_config = matches!(kind, "jwt" | "oidc");
             if !is_copied && (!needs_config || self.target.read(&path)?.is_some()) {
                 self.keep_logins_blocked(mount_path, &format!("{path} was not fully migrated"));
             }
         }
-        for folder in mappings {
+
+        for folder in layout.mappings {
             let folder = format!("{mount_path}{folder}");
             self.report_target_only_roles(mount, &folder)?;
             let is_copied = self.migrate_each(&folder, |this, path| {
@@ -121,11 +148,13 @@ impl ServerMigration {
                 self.keep_logins_blocked(mount_path, &format!("{folder} was not fully migrated"));
             }
         }
-        for folder in roles {
+
+        for folder in layout.roles {
             let folder = format!("{mount_path}{folder}");
             self.report_target_only_roles(mount, &folder)?;
             self.migrate_each(&folder, |this, path| this.migrate_role(mount, path))?;
         }
+
         if kind == "aws" {
             self.report_aws(mount_path)?;
         }
@@ -142,12 +171,14 @@ impl ServerMigration {
         if !self.is_resumed {
             return Ok(());
         }
+
         let source = list_recursively(folder, |folder| self.source.list(folder))?;
         let target = list_recursively(folder, |folder| self.target.list(folder))?;
         if !source.failures.is_empty() || !target.failures.is_empty() {
             self.keep_logins_blocked(mount_path, &format!("{folder} could not be listed"));
             return Ok(());
         }
+
         // The target may store a name in lowercase.
         let lowercase: BTreeSet<String> =
             source.paths.iter().map(|path| path.fold_case()).collect();
@@ -165,7 +196,7 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// The source's item, as it can be written to the target.
+    /// Reads an item from the source, and adapts it so that it can be written to the target.
     fn read_for_target(&mut self, path: &str) -> Result<MigratedFields, MigrateError> {
         let source_fields = self.source.read_required(path)?;
         Ok(self.adapt_for_target(path, &source_fields))
@@ -197,18 +228,20 @@ impl ServerMigration {
                 .get(name)
                 .is_some_and(|value| !is_unset(value))
         };
+
         let mut desired = self.adapt_for_target(path, &source_fields);
         if mount.kind == "gcp" {
             desired.retain(|name, _| !GCP_CREDENTIAL_FIELDS.contains(&name.as_str()));
         }
         desired.remove("client_tls_cert");
+
         for (name, secret) in UNREADABLE_SECRETS {
             if is_set(name) && (mount.kind != "gcp" || secret == "credentials") {
                 self.report_not_migrated(path, &format!("{secret} cannot be read: set it again"));
             }
         }
-        // Without `bindpass`, searches run as the user, who may not see a group that denies access. A `binddn` on the target shows that
-        // an operator has set both.
+
+        // Without `bindpass`, searches run as the user, who may not see a group that denies access. A `binddn` on the target shows that an operator has set both.
         if is_set("binddn") && (is_set("groupdn") || is_set("use_token_groups")) {
             let target_fields = self.target.read(path)?.unwrap_or_default();
             if parse_field::<String>(&target_fields, "binddn")?.is_empty() {
@@ -217,11 +250,12 @@ impl ServerMigration {
                 self.keep_logins_blocked(&mount.path, &reason);
             }
         }
+
         self.policies.check_references(&desired)?;
         self.write_and_verify(path, desired)
     }
 
-    /// Roles without the CRLs would admit revoked certificates.
+    /// Fails unless the target's CRLs list every serial number that the source's do. Otherwise, the roles would admit revoked certificates.
     fn check_crls(&mut self, mount_path: &str) -> Result<(), MigrateError> {
         let folder = format!("{mount_path}crls/");
         for name in self.source.list(&folder)? {
@@ -265,7 +299,7 @@ impl ServerMigration {
         outcome
     }
 
-    /// Whether the target has an AppRole role here that the source's clients cannot log in to, such as one that an operator has created.
+    /// Whether the target's AppRole role at `path` has another role ID, so that the source's clients cannot log in to it. An operator may have created it.
     fn has_different_role_id(&mut self, path: &str) -> Result<bool, MigrateError> {
         let path = format!("{path}/role-id");
         match (self.source.read(&path), self.target.read(&path)) {
@@ -287,7 +321,8 @@ impl ServerMigration {
                 let folder = format!("{}identity-accesslist/", mount.path);
                 if !self.source.list(&folder)?.is_empty() {
                     return Err(MigrateError::ItemFailed(format!(
-                        "the nonces in {folder} cannot be copied, so an instance's identity document could be used again"
+                        "the nonces in {folder} cannot be copied, \
+                         so an instance's identity document could be used again"
                     )));
                 }
                 if role.get("role_tag").is_some_and(|tag| !is_unset(tag)) {
@@ -309,7 +344,11 @@ impl ServerMigration {
         self.write_and_verify(&id_path, id)?;
         let secret_id_accessors = self.list_source(&format!("{path}/secret-id"))?;
         if secret_id_accessors.is_some_and(|accessors| !accessors.is_empty()) {
-            self.report_not_migrated(path, "secret IDs cannot be read: generate new ones, or register the existing ones with custom-secret-id");
+            self.report_not_migrated(
+                path,
+                "secret IDs cannot be read: generate new ones, \
+                 or register the existing ones with custom-secret-id",
+            );
         }
         Ok(())
     }
@@ -321,7 +360,7 @@ impl ServerMigration {
     ) -> Result<(), MigrateError> {
         self.report_not_migrated(path, "the password cannot be read: set a new one");
         if self.target.read(path)?.is_none() {
-            // One that nobody knows.
+            // Create the user with a random password that is never disclosed.
             self.write_gated(path, json!({"password": Uuid::new_v4().to_string()}))?;
         }
         self.write_and_verify(path, settings)
@@ -343,11 +382,12 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// Learns the target's IDs of `aws` and `gcp` roles. By default, they are the alias names of those logins.
+    /// Records the target's IDs of `aws` and `gcp` roles. By default, a role's ID is the alias name of its logins.
     pub(super) fn read_role_ids(&mut self, mount: &MigratedMount) -> Result<(), MigrateError> {
         if !mount.is_auth() || !matches!(mount.kind.as_str(), "aws" | "gcp") {
             return Ok(());
         }
+
         let folder = format!("{}role/", mount.path);
         for name in self.list_source(&folder)?.unwrap_or_default() {
             let path = format!("{folder}{name}");
@@ -381,18 +421,20 @@ impl ServerMigration {
         let Some(mount) = self.auth_mounts.get(accessor).cloned() else {
             return Ok(policies);
         };
-        let Some((_, settings, mappings, roles)) = find_layout(&mount.kind) else {
+        let Some(layout) = find_layout(&mount.kind) else {
             return Ok(policies);
         };
+
         let under_mount = |path: &str| format!("{}{path}", mount.path);
-        let mut paths: Vec<String> = settings.iter().copied().map(under_mount).collect();
-        for folder in mappings.iter().chain(roles) {
+        let mut paths: Vec<String> = layout.settings.iter().copied().map(under_mount).collect();
+        for folder in layout.mappings.iter().chain(layout.roles) {
             paths.extend(
                 list_recursively(&under_mount(folder), |folder| self.source.list(folder))?.paths,
             );
         }
+
         for path in paths {
-            // What cannot be read is not copied either.
+            // An unreadable item can be skipped, because it is not copied either.
             let item = self.try_or_report(&path, |this| this.source.read(&path))?;
             policies.extend(attached_policies(&item.flatten().unwrap_or_default()));
         }

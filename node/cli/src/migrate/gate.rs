@@ -1,11 +1,10 @@
 //! Blocks logins on the target while it could allow more than the source.
 //!
-//! The gate is an MFA login enforcement whose method nobody has a secret for. It is stored on the target, so it outlasts an interrupted
-//! run, and it destroys nothing, so passwords and secret IDs that an operator has set there survive it.
+//! The gate is an MFA login enforcement with a method in which no user is enrolled. It is stored on the target, so it outlasts an interrupted run. It destroys nothing, so passwords and secret IDs that an operator has set there survive it.
 //!
 //! Invariants
-//! - It closes for all migrated auth methods before the first write that can change access. A run that changes nothing leaves it alone.
-//! - It opens only at the end of a complete run, and not for the auth methods that are held back.
+//! - It closes for all migrated auth methods before the first write that can change access. A run that changes nothing does not close it.
+//! - It opens only at the end of a complete run, and not for the auth methods that must stay blocked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +39,7 @@ impl LoginGate {
 }
 
 impl ServerMigration {
-    /// A write that can change who has access. Returns the data of the response.
+    /// Closes the gate, then performs a write that can change access. Returns the data of the response.
     pub(super) fn write_gated(
         &mut self,
         path: &str,
@@ -53,7 +52,7 @@ impl ServerMigration {
     /// Deletes an item that this run has created.
     pub(super) fn delete_gated(&mut self, path: &str) -> Result<(), MigrateError> {
         self.close_gate()?;
-        // The run must not go on to open the gate with the item still there.
+        // A failure is fatal, so that the gate is not opened while the item still exists.
         self.target
             .delete(path)
             .map_err(|error| MigrateError::Fatal(format!("{path} could not be deleted: {error}")))
@@ -62,14 +61,14 @@ impl ServerMigration {
     /// Keeps logins at this auth method blocked after the run.
     pub(super) fn keep_logins_blocked(&mut self, path: &str, reason: &str) {
         if path == TOKEN_STORE_PATH {
-            // It has no logins, and a token from any login can use it.
+            // The token store has no logins, but a token from any login can use it.
             return self.keep_all_logins_blocked(reason);
         }
         self.gate.keep_blocked.insert(path.to_owned());
         self.report_not_migrated(path, &format!("logins are blocked: {reason}"));
     }
 
-    /// Holds back the auth method that has this accessor on the source, if it was migrated.
+    /// Keeps logins blocked at the auth method that has this accessor on the source, if it was migrated.
     pub(super) fn keep_logins_blocked_by_accessor(&mut self, accessor: &str, reason: &str) {
         if let Some(path) = self
             .auth_mounts
@@ -80,7 +79,7 @@ impl ServerMigration {
         }
     }
 
-    /// For a missing restriction that could apply to anybody.
+    /// Keeps logins blocked at all auth methods, for a missing restriction that could apply to any user.
     pub(super) fn keep_all_logins_blocked(&mut self, reason: &str) {
         let paths: Vec<String> = self.gate.accessors_by_path.keys().cloned().collect();
         for path in paths {
@@ -107,19 +106,21 @@ impl ServerMigration {
         Ok(())
     }
 
+    /// Unblocks logins except at the auth methods that must stay blocked. If there are none, deletes the enforcement and its method.
     pub(super) fn open_gate(&mut self) -> Result<(), MigrateError> {
         let LoginGate {
-            accessors_by_path: mounts,
-            keep_blocked: held,
+            accessors_by_path,
+            keep_blocked,
             ..
         } = &self.gate;
-        let accessors: BTreeSet<String> = held
+        let accessors: BTreeSet<String> = keep_blocked
             .iter()
-            .filter_map(|path| mounts.get(path).cloned())
+            .filter_map(|path| accessors_by_path.get(path).cloned())
             .collect();
         if !accessors.is_empty() {
             return self.set_blocked_accessors(accessors);
         }
+
         let path = format!("{ENFORCEMENTS_PATH}{GATE_NAME}");
         if self.target.read(&path)?.is_some() {
             self.target.delete(&path)?;

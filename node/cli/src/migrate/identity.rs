@@ -1,4 +1,4 @@
-//! Entities, groups and their aliases. They keep their names and get new IDs.
+//! Copies entities, groups and their aliases. They keep their names and get new IDs.
 //!
 //! They are read and written by ID, because not every name can be part of a URL.
 
@@ -20,7 +20,7 @@ pub(super) struct MigratedAlias {
     pub(super) name: String,
     pub(super) accessor: String,
     custom_metadata: MigratedFields,
-    /// Whether a login has given it metadata, which cannot be written.
+    /// Whether a login has set its metadata, which the API cannot write.
     pub(super) has_metadata: bool,
 }
 
@@ -30,7 +30,7 @@ pub(super) struct MigratedIdentity {
     pub(super) kind: &'static str,
     pub(super) id: String,
     pub(super) name: String,
-    /// What is copied as it is.
+    /// The fields that are copied unchanged.
     pub(super) settings: MigratedFields,
     pub(super) is_external: bool,
     pub(super) is_disabled: bool,
@@ -55,6 +55,7 @@ impl MigratedIdentity {
                 has_metadata: !parse_field::<MigratedFields>(alias, "metadata")?.is_empty(),
             });
         }
+
         let parents_field = if kind == ENTITY_PATH {
             "group_ids"
         } else {
@@ -74,17 +75,17 @@ impl MigratedIdentity {
         })
     }
 
-    /// How the report names it.
+    /// Its name in the migration report.
     pub(super) fn report_label(&self) -> String {
         format!("{}/name/{}", self.kind, self.name)
     }
 
-    /// What identifies it on both servers.
+    /// The key that identifies it on both servers: its kind and case-folded name.
     fn match_key(&self) -> String {
         self.report_label().fold_case()
     }
 
-    /// Whether it is an entity as a login creates it, which gives that login nothing.
+    /// Whether it is an entity as a login creates it automatically, which grants that login nothing.
     fn is_implicit_entity(&self) -> bool {
         let mut settings = self.settings.iter();
         self.kind == ENTITY_PATH
@@ -101,9 +102,9 @@ impl MigratedIdentity {
 /// The identity stores of both servers.
 #[derive(Default)]
 pub(super) struct MigratedIdentityStores {
-    /// By ID.
+    /// The source's records, by ID.
     pub(super) source: BTreeMap<String, MigratedIdentity>,
-    /// By [`MigratedIdentity::match_key`], as they were before this run wrote any.
+    /// The target's records before this run wrote any, by [`MigratedIdentity::match_key`].
     target: BTreeMap<String, MigratedIdentity>,
     /// Source IDs of entities and groups that lack a restriction on the target, with the reason.
     pub(super) missing_restrictions: BTreeMap<String, String>,
@@ -116,7 +117,7 @@ pub(super) struct MigratedIdentityStores {
 }
 
 impl MigratedIdentityStores {
-    /// What the target had of a source's record before this run.
+    /// The target's counterpart of a source record, as it was before this run.
     pub(super) fn existing_on_target(
         &self,
         record: &MigratedIdentity,
@@ -126,14 +127,16 @@ impl MigratedIdentityStores {
 }
 
 impl ServerMigration {
-    /// Copies all but `disabled`, which is set when all restrictions are known.
+    /// Copies all entities and groups. Their `disabled` flag is finalized later, when all restrictions are known.
     pub(super) fn copy_identities(&mut self) -> Result<MigratedIdentityStores, MigrateError> {
         let mut stores = MigratedIdentityStores::default();
         stores.is_complete = self.read_identity_stores(&mut stores)?;
         if !stores.is_complete {
             self.keep_all_logins_blocked("entities or groups could not be read");
         }
-        let (mut failed, mut keys) = (BTreeSet::new(), BTreeSet::new());
+
+        let mut failed = BTreeSet::new();
+        let mut keys = BTreeSet::new();
         for record in stores.source.values() {
             // Older versions of Vault could store duplicates, which the target would merge.
             let mut is_unique = keys.insert(record.match_key());
@@ -143,6 +146,7 @@ impl ServerMigration {
                 is_unique &=
                     keys.insert(format!("{accessor} {} {}", record.kind, name.fold_case()));
             }
+
             let is_copied = self.migrate_item(&record.report_label(), |this| {
                 if !is_unique {
                     return Err(MigrateError::ItemFailed(
@@ -155,6 +159,8 @@ impl ServerMigration {
                 failed.insert(record.id.clone());
             }
         }
+
+        // Group members are copied last, when all records have their IDs on the target.
         let migrated: BTreeSet<String> = self.target_ids.values().cloned().collect();
         for group in stores.source.values() {
             // The members of an external group are set at login.
@@ -169,6 +175,7 @@ impl ServerMigration {
                 failed.insert(group.id.clone());
             }
         }
+
         for record in failed.iter().filter_map(|id| stores.source.get(id)) {
             let reason = format!("{} was not fully migrated", record.report_label());
             // A login without its alias gets a new entity, and joins no group.
@@ -188,7 +195,7 @@ impl ServerMigration {
         Ok(stores)
     }
 
-    /// Whether all of the source's records could be read.
+    /// Reads the records of both servers into `stores`. Returns whether all of the source's records could be read.
     fn read_identity_stores(
         &mut self,
         stores: &mut MigratedIdentityStores,
@@ -210,6 +217,7 @@ impl ServerMigration {
                 }
             }
         }
+
         for record in self.read_target_identities()? {
             stores.target.insert(record.match_key(), record);
         }
@@ -228,7 +236,7 @@ impl ServerMigration {
         Ok(records)
     }
 
-    /// Reports the entities, groups and aliases that only the target has, and holds back the logins that could gain from them.
+    /// Reports the entities, groups and aliases that only the target has, and keeps the logins blocked that could gain access from them.
     pub(super) fn report_target_only_identities(
         &mut self,
         stores: &MigratedIdentityStores,
@@ -236,11 +244,12 @@ impl ServerMigration {
         if !self.is_resumed || !stores.is_complete {
             return Ok(());
         }
+
         let records = self.read_target_identities()?;
         let by_id: BTreeMap<&String, &MigratedIdentity> =
             records.iter().map(|record| (&record.id, record)).collect();
         let migrated: BTreeSet<String> = self.target_ids.values().cloned().collect();
-        // Of migrated auth methods, by the target's accessor.
+        // The mount paths of migrated auth methods, by the target's accessor.
         let paths: BTreeMap<String, String> = self
             .auth_mounts
             .iter()
@@ -255,7 +264,8 @@ impl ServerMigration {
         let group_members: BTreeSet<&String> = internal_groups
             .flat_map(|group| &group.member_entities)
             .collect();
-        // Records whose logins, and whose members' logins, are held back.
+
+        // Records whose logins, and whose members' logins, must stay blocked, with the reason.
         let mut pending: Vec<(&MigratedIdentity, String)> = Vec::new();
         for record in &records {
             let label = record.report_label();
@@ -282,6 +292,8 @@ impl ServerMigration {
                 }
             }
         }
+
+        // Block the auth methods of those records and of their members, transitively.
         let mut seen = BTreeSet::new();
         while let Some((record, reason)) = pending.pop() {
             if !seen.insert(&record.id) {
@@ -320,10 +332,12 @@ impl ServerMigration {
                 "the target has another one of this name".to_owned(),
             ));
         }
+
         self.target_ids.insert(record.id.clone(), id.clone());
         if !existing.is_some_and(|existing| fields_match(&desired, &existing.settings)) {
             self.write_and_verify(&record.path_by_id(&id), desired)?;
         }
+
         let target_aliases = existing.map(|existing| existing.aliases.as_slice());
         for alias in &record.aliases {
             if self.auth_mounts.contains_key(&alias.accessor) {
@@ -349,7 +363,7 @@ impl ServerMigration {
                 || target_alias.name == self.target_alias_name(source_alias))
     }
 
-    /// Gives the alias to the target's record with the ID `owner`, which has those `there`.
+    /// Creates or updates the alias on the target's record `canonical_id`, whose existing aliases are `target_aliases`.
     fn copy_alias(
         &mut self,
         kind: &str,
@@ -363,6 +377,7 @@ impl ServerMigration {
             .get(&alias.accessor)
             .cloned()
             .unwrap_or_default();
+
         // A group has one alias, and an entity has one for each auth method.
         let copy = target_aliases
             .iter()
@@ -373,6 +388,7 @@ impl ServerMigration {
                 other.id
             )));
         }
+
         let is_current = copy
             .is_some_and(|copy| copy.name == name && copy.custom_metadata == alias.custom_metadata);
         let mut request_body = MigratedFields::new();
@@ -383,6 +399,7 @@ impl ServerMigration {
             let metadata = alias.custom_metadata.clone();
             request_body.insert("custom_metadata".to_owned(), metadata.into());
         }
+
         let id: String = match copy {
             Some(copy) => {
                 if !is_current {
@@ -395,6 +412,7 @@ impl ServerMigration {
                 "id",
             )?,
         };
+
         if id.is_empty() {
             return Err(MigrateError::ItemFailed(
                 "the target has its alias already, for another owner".to_owned(),
@@ -404,19 +422,22 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// Renames the aliases that are named after a role's ID, now that the roles have theirs.
+    /// Renames the aliases that are named after a role's ID. Runs after the roles have their IDs on the target.
     pub(super) fn rename_role_id_aliases(
         &mut self,
         stores: &MigratedIdentityStores,
     ) -> Result<(), MigrateError> {
         for record in stores.source.values() {
             for alias in &record.aliases {
-                let canonical_id = self.target_ids.get(&record.id).cloned();
                 let is_renamed = self.target_role_ids.contains_key(&alias.name)
                     && self.target_ids.contains_key(&alias.id);
-                let Some(canonical_id) = canonical_id.filter(|_| is_renamed) else {
+                if !is_renamed {
+                    continue;
+                }
+                let Some(canonical_id) = self.target_ids.get(&record.id).cloned() else {
                     continue;
                 };
+
                 let renamed = self.try_or_report(&record.report_label(), |this| {
                     let target_record = MigratedIdentity::from_response(
                         record.kind,
@@ -435,7 +456,7 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// The source decides on the `migrated` members. Those that only the target has stay.
+    /// Sets a group's members on the target. The source determines the membership of `migrated` records; members that only the target has are preserved.
     fn copy_group_members(
         &mut self,
         group: &MigratedIdentity,
@@ -445,6 +466,7 @@ impl ServerMigration {
         let Some(id) = self.target_ids.get(&group.id).cloned() else {
             return Ok(());
         };
+
         let mut desired = MigratedFields::new();
         let existing = stores.existing_on_target(group);
         let entities = existing.map(|existing| &existing.member_entities);
@@ -461,6 +483,7 @@ impl ServerMigration {
                     "some of its members were not migrated",
                 );
             }
+
             let target_members = target_members.into_iter().flatten();
             let merged_members: Vec<String> = source_members
                 .iter()

@@ -1,9 +1,9 @@
-//! Key-value secrets.
+//! Copies the secrets of KV mounts.
 //!
 //! Invariants
-//! - Versions keep their numbers, which clients pin. One that cannot be read is written empty and then destroyed.
-//! - Each is written by check-and-set, so none is written twice.
-//! - A secret whose versions at the target differ from the source's is left alone.
+//! - Versions keep their numbers, which clients pin. An unreadable version is written empty and then destroyed.
+//! - Each version is written with check-and-set, so none is written twice.
+//! - A secret whose versions on the target differ from the source's is not modified.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ struct MigratedKvVersion {
     destroyed: bool,
 }
 
-/// The versions of a secret at one server.
+/// The versions of a secret on one server.
 struct MigratedKvHistory {
     current: u64,
     versions: BTreeMap<u64, MigratedKvVersion>,
@@ -46,7 +46,7 @@ impl MigratedKvHistory {
         })
     }
 
-    /// Whether the server has the data, deleted or not.
+    /// Whether the server still stores the version's data, even if it is soft-deleted.
     fn retains_data(&self, number: u64) -> bool {
         self.versions
             .get(&number)
@@ -79,8 +79,10 @@ impl ServerMigration {
             })?;
             return Ok(());
         }
+
         let mount = &mount.path;
-        let (config, folder) = (format!("{mount}config"), format!("{mount}metadata/"));
+        let config = format!("{mount}config");
+        let folder = format!("{mount}metadata/");
         let is_configured = self.migrate_item(&config, |this| {
             let settings = this.source.read_required(&config)?;
             this.write_and_verify(&config, settings)
@@ -92,6 +94,7 @@ impl ServerMigration {
             );
             return Ok(());
         }
+
         self.report_target_only_secrets(&folder)?;
         self.migrate_each(&folder, |this, path| {
             let name = path.strip_prefix(&folder).unwrap_or(path);
@@ -100,7 +103,7 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// Secrets that only the target has are never deleted: it could hold the only copy.
+    /// Reports the secrets that only the target has. They are never deleted, because the target could hold the only copy.
     fn report_target_only_secrets(&mut self, folder: &str) -> Result<(), MigrateError> {
         if !self.is_resumed {
             return Ok(());
@@ -125,19 +128,22 @@ impl ServerMigration {
         let source = MigratedKvHistory::from_metadata(&metadata)?;
         let target =
             MigratedKvHistory::from_metadata(&self.target.read(&path)?.unwrap_or_default())?;
+
         for (endpoint, number) in self.compare_versions(secret, &source, &target)? {
             self.target.write(
                 &secret.endpoint_path(endpoint),
                 json!({"versions": [number]}),
             )?;
         }
+
         let settings = pick_fields(&metadata, &METADATA_SETTINGS);
         if target.current < source.current {
-            // The source has more versions than it says, if the limit was lowered after the last write.
+            // The source can have more versions than its `max_versions`, if that was lowered after the last write.
             let mut raised_limit = settings.clone();
             raised_limit.insert("max_versions".to_owned(), source.versions.len().into());
             self.write_secret_metadata(&path, &raised_limit)?;
         }
+
         for previous in target.current..source.current {
             let number = previous + 1;
             let data = self.read_source_version(secret, &source, number)?;
@@ -154,10 +160,11 @@ impl ServerMigration {
                 self.report_deleted_version(secret, &source, number);
             }
         }
+
         self.write_secret_metadata(&path, &settings)
     }
 
-    /// Checks the versions that the target has already; gives those to `delete` or `destroy`, as the source has since.
+    /// Compares the target's existing versions with the source's. For each version that the source has since deleted or destroyed, returns the endpoint to call (`delete` or `destroy`) and the version number.
     fn compare_versions(
         &mut self,
         secret: MigratedKvSecret<'_>,
@@ -165,11 +172,16 @@ impl ServerMigration {
         target: &MigratedKvHistory,
     ) -> Result<Vec<(&'static str, u64)>, MigrateError> {
         let mismatch_error = || {
-            MigrateError::ItemFailed("the target has other versions: delete the secret's metadata there to have it copied again".to_owned())
+            MigrateError::ItemFailed(
+                "the target has other versions: \
+                 delete the secret's metadata there to have it copied again"
+                    .to_owned(),
+            )
         };
         if target.current > source.current {
             return Err(mismatch_error());
         }
+
         let mut changes = Vec::new();
         for &number in target.versions.keys() {
             let original = self.read_source_version(secret, source, number)?;
@@ -183,7 +195,7 @@ impl ServerMigration {
             } else if !target.retains_data(number) {
                 self.report_deleted_version(secret, source, number);
             } else if !source.retains_data(number) || copy == Some(json!({})) {
-                // An empty one stands for what could not be read, in a run that was cut off.
+                // An empty version is the placeholder for an unreadable one, left by an interrupted run.
                 changes.push(("destroy", number));
                 self.report_deleted_version(secret, source, number);
             } else if copy.is_some() {
@@ -193,7 +205,7 @@ impl ServerMigration {
         Ok(changes)
     }
 
-    /// The data of a version at the source, if they can be read.
+    /// Reads a version's data from the source; `None` if it is deleted, destroyed or no longer stored.
     fn read_source_version(
         &mut self,
         secret: MigratedKvSecret<'_>,
@@ -207,6 +219,7 @@ impl ServerMigration {
         else {
             return Ok(None);
         };
+
         let data = self
             .source
             .read_version(&secret.endpoint_path("data"), number)?;
@@ -219,7 +232,10 @@ impl ServerMigration {
             (Some(_), "") | (None, _) => {}
             (Some(_), time) => self.report_not_migrated(
                 &secret.endpoint_path("metadata"),
-                &format!("version {number} was scheduled for deletion at {time}: its timer restarts on the target"),
+                &format!(
+                    "version {number} was scheduled for deletion at {time}: \
+                     its timer restarts on the target"
+                ),
             ),
         }
         Ok(data)
@@ -232,11 +248,17 @@ impl ServerMigration {
         number: u64,
     ) {
         if source.retains_data(number) {
-            self.report_not_migrated(&secret.endpoint_path("metadata"), &format!("version {number} is deleted and cannot be read: it cannot be undeleted at the target"));
+            self.report_not_migrated(
+                &secret.endpoint_path("metadata"),
+                &format!(
+                    "version {number} is deleted and cannot be read: \
+                     it cannot be undeleted at the target"
+                ),
+            );
         }
     }
 
-    /// Sets a secret's settings.
+    /// Writes a secret's settings to the target, unless they already match.
     fn write_secret_metadata(
         &mut self,
         path: &str,

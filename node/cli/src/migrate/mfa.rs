@@ -1,4 +1,4 @@
-//! TOTP methods and login enforcements. Users' secrets cannot be read, so an enforced login fails until the user is enrolled again.
+//! Copies TOTP methods and login enforcements. Users' secrets cannot be read, so an enforced login fails until the user is enrolled again.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ const TOTP_SETTINGS: [&str; 8] = [
 ];
 
 impl ServerMigration {
-    /// ID and settings of the target's MFA method of this name.
+    /// Returns the ID and settings of the target's MFA method with this name.
     pub(super) fn find_target_mfa_method(
         &mut self,
         name: &str,
@@ -64,7 +64,8 @@ impl ServerMigration {
                 "only TOTP methods are supported".to_owned(),
             ));
         }
-        // A later run finds it by its name.
+
+        // A later run finds the copy by name, so an unnamed method is named after its source ID.
         let name = if name.is_empty() {
             source_id
         } else {
@@ -85,9 +86,13 @@ impl ServerMigration {
             }
             None => parse_field(&self.write_gated(TOTP_METHOD_PATH, desired)?, "method_id")?,
         };
+
         self.report_not_migrated(
             path,
-            &format!("TOTP secrets cannot be read: enroll each user with admin-generate and method_id={target_id}"),
+            &format!(
+                "TOTP secrets cannot be read: \
+                 enroll each user with admin-generate and method_id={target_id}"
+            ),
         );
         self.target_ids.insert(source_id.to_owned(), target_id);
         Ok(())
@@ -101,6 +106,7 @@ impl ServerMigration {
             self.keep_all_logins_blocked("MFA enforcements could not be listed");
             return Ok(());
         };
+
         for name in names {
             let path = format!("{ENFORCEMENTS_PATH}{name}");
             let reason = format!("{path} was not migrated");
@@ -111,6 +117,7 @@ impl ServerMigration {
                 self.keep_all_logins_blocked(&reason);
                 continue;
             };
+
             stores.mfa_groups.extend(enforcement.groups.iter().cloned());
             if name != GATE_NAME
                 && self
@@ -118,6 +125,8 @@ impl ServerMigration {
             {
                 continue;
             }
+
+            // The enforcement was not copied, so restrict everything that it applies to.
             let covered = self.auth_mounts.iter().filter(|(accessor, mount)| {
                 !mount.is_token_store()
                     && (enforcement.accessors.contains(*accessor)
@@ -161,15 +170,19 @@ impl ServerMigration {
                 "nothing that it applies to was migrated".to_owned(),
             ));
         }
+
         if methods.is_empty() {
             let existing = self.target.read(path)?.unwrap_or_default();
             methods = parse_field(&existing, "mfa_method_ids")?;
         }
         if methods.is_empty() {
             return Err(MigrateError::ItemFailed(
-                "none of its methods was migrated: create an enforcement of this name with a TOTP method, then run -resume".to_owned(),
+                "none of its methods was migrated: \
+                 create an enforcement of this name with a TOTP method, then run -resume"
+                    .to_owned(),
             ));
         }
+
         let mut desired: MigratedFields = selectors
             .into_iter()
             .map(|(name, values)| (name.to_owned(), Value::from(values)))
@@ -181,7 +194,7 @@ impl ServerMigration {
     }
 }
 
-/// With the source's IDs and accessors.
+/// An MFA login enforcement, with the source's IDs and accessors.
 struct MigratedEnforcement {
     methods: BTreeSet<String>,
     accessors: BTreeSet<String>,

@@ -2,11 +2,10 @@
 //!
 //! Invariants
 //! - The source is only read, with a token and TLS settings of its own: neither server sees the other's token.
-//! - Nothing is kept on this machine. Each step compares both sides and writes what differs, so running it again resumes.
+//! - No state is stored on this machine. Each step compares both servers and writes the differences, so running it again resumes.
 //! - No entity, group, alias, role or policy that the target had before a run is deleted.
-//! - What does not move is in the report, by path and reason; no secret's value is.
-//! - No login on the target gets more than on the source. Logins are blocked while a run changes anything (`gate.rs`). Afterward, what a
-//!   missing restriction applied to is held back: a role is left out, an entity is disabled, or an auth method stays blocked.
+//! - Everything that is not migrated is in the report, by path and reason. The report never contains a secret's value.
+//! - No login gets more access on the target than on the source. Logins are blocked while a run changes anything (`gate.rs`). Afterward, a missing restriction fails closed: the role is omitted, the entity is disabled, or the auth method stays blocked.
 
 mod auth;
 mod gate;
@@ -45,7 +44,7 @@ use super::{
 };
 use crate::connection::ServerOptions;
 
-/// Exit code: it ran to its end, and something has not moved.
+/// Exit code of a run that completed without migrating everything.
 const EXIT_INCOMPLETE: u8 = 3;
 
 /// `migrate`.
@@ -84,6 +83,7 @@ impl RunCommand for MigrateCommand {
         let mut source = CliClient::new(&options, &Environment::empty())?;
         let proxies = OutboundProxies::from_variables(|name| cx.environment.get(name));
         source.set_proxies(proxies.standard_only());
+
         let token = cx.environment.get("STRONGROOM_FROM_TOKEN");
         let token = cx
             .secret_or_prompt(token, "Token for the source")
@@ -95,6 +95,7 @@ impl RunCommand for MigrateCommand {
             ));
         }
         source.set_token(Zeroizing::new(token.trim().to_owned()));
+
         let mut migration = ServerMigration {
             source: MigrationSource::new(source),
             target: MigrationClient::new("target", cx.api()?),
@@ -106,18 +107,24 @@ impl RunCommand for MigrateCommand {
             gate: LoginGate::default(),
             report: MigrateReport::default(),
         };
+
         let conflict = migration
             .find_conflict()
             .map_err(|error| CliError::Remote(format!("Error migrating: {error}")))?;
         if let Some(path) = conflict {
             return Err(CliError::Local(format!(
-                "{path} exists on both servers. Nothing was changed. Use -resume to overwrite items that exist on both."
+                "{path} exists on both servers. Nothing was changed. \
+                 Use -resume to overwrite items that exist on both."
             )));
         }
+
         let outcome = migration.run(cx);
         migration.report.print(cx)?;
         outcome.map_err(|error| {
-            CliError::Remote(format!("Stopped: {error}\nLogins on the target can stay blocked until a run completes. Run it again with -resume."))
+            CliError::Remote(format!(
+                "Stopped: {error}\nLogins on the target can stay blocked until a run completes. \
+                 Run it again with -resume."
+            ))
         })?;
         if migration.report.not_moved.is_empty() {
             Ok(())
@@ -133,9 +140,9 @@ struct ServerMigration {
     is_resumed: bool,
     /// The source's auth methods that the target has too, by the source's accessor.
     auth_mounts: BTreeMap<String, MigratedMount>,
-    /// Of auth methods, entities, groups, aliases and MFA methods.
+    /// Maps the source's accessors of auth methods, and its IDs of entities, groups, aliases and MFA methods, to the target's.
     target_ids: MigratedIdMap,
-    /// Of `aws` and `gcp` roles.
+    /// Maps the source's IDs of `aws` and `gcp` roles to the target's.
     target_role_ids: MigratedIdMap,
     policies: MigratedPolicies,
     gate: LoginGate,
@@ -143,18 +150,20 @@ struct ServerMigration {
 }
 
 impl ServerMigration {
-    /// Something that both servers have and a new one does not, unless the run is resumed.
+    /// Returns the path of an item that both servers have and a new server does not. A resumed run has no conflicts.
     fn find_conflict(&mut self) -> Result<Option<String>, MigrateError> {
         let on_target = mounts::read_mounts(|path| self.target.read_required(path))?;
         let source = mounts::read_mounts(|path| self.source.read_required(path))?;
         if self.is_resumed {
             return Ok(None);
         }
+
         for mount in source {
             if !mount.is_token_store() && on_target.iter().any(|other| other.path == mount.path) {
                 return Ok(Some(mount.path));
             }
         }
+
         for folder in [
             policies::ACL_POLICIES_PATH,
             policies::PASSWORD_POLICIES_PATH,
@@ -198,20 +207,23 @@ impl ServerMigration {
         for mount in &methods {
             self.read_role_ids(mount)?;
         }
+
         let policies = self.list_policies()?;
-        // Before the policies, which refer to their IDs.
+        // Identities are copied before the policies, which refer to their IDs.
         let mut identity_stores = self.copy_identities()?;
         self.copy_mfa_methods()?;
         self.copy_policies(policies)?;
         self.copy_mfa_enforcements(&mut identity_stores)?;
         self.check_sentinel()?;
         self.disable_underrestricted_entities(&identity_stores)?;
+
         for mount in &methods {
             cx.print_stderr(&format!("Copying {}", mount.path));
             self.copy_auth_method(mount)?;
         }
         self.rename_role_id_aliases(&identity_stores)?;
         self.report_target_only_identities(&identity_stores)?;
+
         for mount in &engines {
             cx.print_stderr(&format!("Copying {}", mount.path));
             if mount.kind == "kv" {
@@ -223,13 +235,14 @@ impl ServerMigration {
                 );
             }
         }
+
         self.report_unmigrated_settings()?;
-        // Last, because they apply to the migration's own requests.
+        // Quotas are copied last, because they apply to the migration's own requests.
         self.copy_quotas()?;
         self.open_gate()
     }
 
-    /// What is refused goes into the report and gives `None`; what is left as an error stops the run.
+    /// Runs `work`. An item failure is recorded in the report under `path` and yields `None`; a fatal error is returned and stops the run.
     fn try_or_report<T>(
         &mut self,
         path: &str,
@@ -244,7 +257,7 @@ impl ServerMigration {
         }
     }
 
-    /// Moves one thing and counts it; whether it is there now.
+    /// Migrates one item with `work`, and counts it as copied or unchanged. Returns whether it succeeded.
     fn migrate_item(
         &mut self,
         path: &str,
@@ -261,12 +274,12 @@ impl ServerMigration {
         Ok(is_migrated)
     }
 
-    /// Names in a folder of the source; `None` if it refuses to list them.
+    /// Lists a folder of the source; `None` if that fails, which is reported.
     fn list_source(&mut self, folder: &str) -> Result<Option<BTreeSet<String>>, MigrateError> {
         self.try_or_report(folder, |this| this.source.list(folder))
     }
 
-    /// A step for each path in a folder of the source, at any depth; whether all succeeded.
+    /// Migrates each item below a folder of the source, at any depth. Returns whether all succeeded.
     fn migrate_each(
         &mut self,
         folder: &str,
@@ -296,7 +309,7 @@ impl ServerMigration {
 struct MigrateReport {
     copied: u64,
     unchanged: u64,
-    /// Reasons by path.
+    /// The reasons why items were not fully migrated, by path.
     not_moved: BTreeMap<String, Vec<String>>,
     /// The roles, mappings and identities that a resumed run has found only on the target.
     kept: BTreeSet<String>,

@@ -1,4 +1,4 @@
-//! Secrets engines and auth methods: enabled at the same paths, and tuned alike.
+//! Enables the source's secrets engines and auth methods on the target, at the same paths and with the same tuning.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use super::{
 
 pub(super) const TOKEN_STORE_PATH: &str = "auth/token/";
 
-/// What is copied of a mount's tuning, besides the lockout of users.
+/// The tuning fields that are copied, apart from [`LOCKOUT_FIELDS`].
 const TUNE_FIELDS: [&str; 9] = [
     "allowed_response_headers",
     "audit_non_hmac_request_keys",
@@ -23,14 +23,14 @@ const TUNE_FIELDS: [&str; 9] = [
     "passthrough_request_headers",
     "token_type",
 ];
-/// Lists of the tuning that reads omit when they are empty.
+/// Tuning fields that are lists, which a read omits when they are empty.
 const TUNE_LIST_FIELDS: [&str; 4] = [
     "allowed_response_headers",
     "audit_non_hmac_request_keys",
     "audit_non_hmac_response_keys",
     "passthrough_request_headers",
 ];
-/// Tuning that is copied with the mount, or is about the server itself.
+/// Tuning fields that are copied when the mount is enabled, or describe the server itself.
 const IGNORED_TUNE_FIELDS: [&str; 3] = ["force_no_cache", "options", "seal_wrap"];
 const LOCKOUT_FIELDS: [&str; 4] = [
     "user_lockout_counter_reset_duration",
@@ -42,7 +42,7 @@ const LOCKOUT_FIELDS: [&str; 4] = [
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct MigratedMount {
-    /// As `kv/` or `auth/approle/`.
+    /// The mount path, such as `kv/` or `auth/approle/`.
     #[serde(skip)]
     pub(super) path: String,
     #[serde(rename = "type")]
@@ -75,14 +75,14 @@ impl MigratedMount {
             && self.is_versioned() == other.is_versioned()
     }
 
-    /// Where it is enabled.
+    /// The API path that enables the mount.
     fn sys_path(&self) -> String {
         let table = if self.is_auth() { "sys" } else { "sys/mounts" };
         format!("{table}/{}", self.path.trim_end_matches('/'))
     }
 }
 
-/// All auth methods, and the engines that somebody has enabled.
+/// Reads all auth methods, and all secrets engines except the built-in ones.
 pub(super) fn read_mounts(
     mut read: impl FnMut(&str) -> Result<MigratedFields, MigrateError>,
 ) -> Result<Vec<MigratedMount>, MigrateError> {
@@ -107,10 +107,12 @@ pub(super) fn read_mounts(
 }
 
 impl ServerMigration {
-    /// Gives the source's mounts that the target has now.
+    /// Copies the source's mounts, and returns those that were migrated.
     pub(super) fn copy_mounts(&mut self) -> Result<Vec<MigratedMount>, MigrateError> {
         let source = read_mounts(|path| self.source.read_required(path))?;
         let target_mounts = read_mounts(|path| self.target.read_required(path))?;
+
+        // Register the target's existing auth methods with the gate before the first write.
         let blocked = self.blocked_accessors()?;
         for target_mount in target_mounts
             .iter()
@@ -133,6 +135,7 @@ impl ServerMigration {
                 );
             }
         }
+
         let mut migrated = Vec::new();
         for mount in &source {
             let target_mount = target_mounts
@@ -142,6 +145,8 @@ impl ServerMigration {
                 migrated.push(mount.clone());
             }
         }
+
+        // Read the target's mounts again, for the accessors of the new auth methods.
         let mut untuned = Vec::new();
         for target_auth in read_mounts(|path| self.target.read_required(path))? {
             let Some(source_auth) = source
@@ -160,7 +165,8 @@ impl ServerMigration {
                 untuned.push(&source_auth.path);
             }
         }
-        // After the loop: holding back the token store needs all the others.
+
+        // This follows the loop because the token store blocks all auth methods, which must be registered with the gate first.
         for path in untuned {
             let reason = format!("the tuning of {path} was not fully migrated");
             self.keep_logins_blocked(path, &reason);
@@ -168,12 +174,10 @@ impl ServerMigration {
         Ok(migrated)
     }
 
-    /// Keeps encryption from creating a new key under the name of one that is not restored yet.
+    /// Sets `disable_upsert` on a transit mount, so that encryption cannot create a new key under the name of one that is not restored yet.
     fn disable_upsert(&mut self, mount_path: &str, is_new: bool) -> Result<(), MigrateError> {
-        let (keys, config) = (
-            format!("{mount_path}keys/"),
-            format!("{mount_path}config/keys"),
-        );
+        let keys = format!("{mount_path}keys/");
+        let config = format!("{mount_path}config/keys");
         if !is_new {
             let target_keys = self.target.list(&keys)?;
             let has_all = self
@@ -188,12 +192,14 @@ impl ServerMigration {
                 return Ok(());
             }
         }
+
         let desired = MigratedFields::from_iter([("disable_upsert".to_owned(), Value::Bool(true))]);
         self.write_and_verify(&config, desired)?;
         self.report_not_migrated(
             mount_path,
             &format!(
-                "disable_upsert is set in {config}, so that encryption creates no new key under an old name"
+                "disable_upsert is set in {config}, \
+                 so that encryption creates no new key under an old name"
             ),
         );
         Ok(())
@@ -219,10 +225,16 @@ impl ServerMigration {
                     seal_wrap,
                     ..
                 } = mount;
-                let body = json!({"type": kind, "options": options, "local": local, "seal_wrap": seal_wrap});
+                let body = json!({
+                    "type": kind,
+                    "options": options,
+                    "local": local,
+                    "seal_wrap": seal_wrap,
+                });
                 self.write_gated(&mount.sys_path(), body)?;
             }
         }
+
         if mount.kind == "transit" {
             // A failure stops the run, so that logins stay blocked.
             self.disable_upsert(&mount.path, existing.is_none())
@@ -230,22 +242,24 @@ impl ServerMigration {
                     MigrateError::Fatal(format!("{}config/keys was not set: {error}", mount.path))
                 })?;
         }
-        // Here lifetimes are those in force, which may come from the source's configuration file.
+
+        // The tune endpoint returns the effective TTLs, which may come from the source's configuration file.
         let path = format!("{}/tune", mount.sys_path());
         let mut tuning = self.source.read_required(&path)?;
-        // The server's default is shown even where the mount's maximum cuts it short.
+        // The server's default TTL is returned even if it exceeds the mount's maximum.
         if parse_field::<u64>(&tuning, "default_lease_ttl")?
             > parse_field::<u64>(&tuning, "max_lease_ttl")?
         {
             tuning.remove("default_lease_ttl");
         }
-        // OpenBao shows this for a namespace's token store, and it cannot be written.
+        // OpenBao returns this value for a namespace's token store, but it cannot be written.
         if parse_field::<String>(&tuning, "token_type")? == "default" {
             tuning.insert("token_type".to_owned(), "default-service".into());
         }
         for name in TUNE_LIST_FIELDS {
             tuning.entry(name).or_insert(Value::Null);
         }
+
         for (name, value) in &tuning {
             let name = name.as_str();
             let is_known = TUNE_FIELDS.contains(&name)
@@ -256,6 +270,7 @@ impl ServerMigration {
             }
         }
         self.write_and_verify(&path, pick_fields(&tuning, &TUNE_FIELDS))?;
+
         let lockout = pick_fields(&tuning, &LOCKOUT_FIELDS);
         if lockout.is_empty() || fields_match(&lockout, &self.target.read_required(&path)?) {
             return Ok(());

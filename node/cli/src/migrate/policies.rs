@@ -1,4 +1,4 @@
-//! ACL and password policies, and what becomes of references to a policy that differs on the target.
+//! Copies ACL and password policies, and handles references to a policy that differs on the target.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,19 +17,19 @@ pub(super) const PASSWORD_POLICIES_PATH: &str = "sys/policies/password/";
 /// Fields that attach policies to a login or an identity. `value` is that of a GitHub mapping.
 const POLICY_FIELDS: [&str; 3] = ["policies", "token_policies", "value"];
 
-/// By name, in lowercase.
+/// The state of the ACL policies, by lowercase name.
 #[derive(Default)]
 pub(super) struct MigratedPolicies {
     /// The source's rules.
     pub(super) rules: BTreeMap<String, Vec<MigratedPolicyRule>>,
-    /// Those that are missing on the target, or restrict less there. Nobody may get a token that should have one of them.
+    /// Policies that are missing on the target, or restrict less there. No token that should have one of them may be issued.
     incomplete: BTreeSet<String>,
-    /// Those that only the target has. On the source, their names grant nothing.
+    /// Policies that only the target has. On the source, their names grant nothing.
     target_only: BTreeSet<String>,
 }
 
 impl MigratedPolicies {
-    /// Fails if a role, mapping, entity or group attaches an incomplete policy, or a token role allows an incomplete or foreign one.
+    /// Fails if a role, mapping, entity or group attaches an incomplete policy, or a token role allows an incomplete or target-only one.
     pub(super) fn check_references(&self, item: &MigratedFields) -> Result<(), MigrateError> {
         let allowed = policy_names_in(item, "allowed_policies");
         let patterns = policy_names_in(item, "allowed_policies_glob");
@@ -59,7 +59,7 @@ pub(super) fn attached_policies(item: &MigratedFields) -> BTreeSet<String> {
         .collect()
 }
 
-/// The policy names in a list or a comma-separated string, as servers look them up.
+/// The policy names in a list or a comma-separated string, trimmed and case-folded as servers do.
 fn policy_names_in(item: &MigratedFields, key: &str) -> Vec<String> {
     let names: Vec<&str> = match item.get(key) {
         Some(Value::Array(names)) => names.iter().filter_map(Value::as_str).collect(),
@@ -96,7 +96,7 @@ impl ServerMigration {
         Ok(names)
     }
 
-    /// Removes the names of policies that only the target has from what `item` attaches.
+    /// Removes the policies that only the target has from the policy fields of `item`.
     pub(super) fn detach_target_only_policies(&mut self, path: &str, item: &mut MigratedFields) {
         for key in POLICY_FIELDS {
             let (target_only, retained): (Vec<String>, Vec<String>) = policy_names_in(item, key)
@@ -141,6 +141,7 @@ impl ServerMigration {
         if is_builtin_ceiling(name, &original) {
             return Ok(());
         }
+
         let text = rules::translate_ids(&text, &original, &self.target_ids);
         let rules = rules::parse(&text).ok_or_else(parse_error)?;
         self.policies.rules.insert(name.fold_case(), original);
@@ -149,12 +150,14 @@ impl ServerMigration {
         }
         policy.insert("policy".to_owned(), text.into());
         self.write_all_or_nothing(path, policy)?;
+
         for rule in &rules {
             if !rule.is_broken_by_new_ids(&self.target_ids) {
                 continue;
             }
             let reason = format!(
-                "the rule for {:?} depends on entity, alias or group IDs, which differ on the target",
+                "the rule for {:?} depends on entity, alias or group IDs, \
+                 which differ on the target",
                 rule.path
             );
             if rule.restricts(&rules) {
@@ -177,7 +180,8 @@ mod tests {
         let own = r#"path "agent-registry/registration/entity_id/{{identity.entity.id}}" { capabilities = ["read"] }
                      path "policy/default" { capabilities = ["read"] }"#;
         let extended = format!("{own}\npath \"kv/*\" {{ capabilities = [\"deny\"] }}");
-        let (own, extended) = (rules::parse(own).unwrap(), rules::parse(&extended).unwrap());
+        let own = rules::parse(own).unwrap();
+        let extended = rules::parse(&extended).unwrap();
         assert!(is_builtin_ceiling("default-ceiling", &own));
         assert!(!is_builtin_ceiling("default-ceiling", &extended));
         assert!(!is_builtin_ceiling("other", &own));

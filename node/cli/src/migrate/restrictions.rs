@@ -15,7 +15,7 @@ use super::{
 
 const LOCKED_USERS_PATH: &str = "sys/locked-users";
 
-/// Reasons, by the source's entity ID.
+/// The reason for disabling each entity, by the source's entity ID.
 type EntitiesToDisable = BTreeMap<String, String>;
 
 #[derive(Deserialize)]
@@ -29,13 +29,15 @@ struct SourceMountLockouts {
     alias_identifiers: Option<Vec<String>>,
 }
 
-/// `first`, and all records that are reached from it through `next`.
-fn reachable_records<'d>(
-    stores: &'d MigratedIdentityStores,
-    first: &'d MigratedIdentity,
+/// Returns `first` and all source records that are reachable from it through `next`.
+fn reachable_records<'a>(
+    stores: &'a MigratedIdentityStores,
+    first: &'a MigratedIdentity,
     next: fn(&MigratedIdentity) -> &BTreeSet<String>,
-) -> Vec<&'d MigratedIdentity> {
-    let (mut records, mut seen, mut pending) = (Vec::new(), BTreeSet::new(), vec![first]);
+) -> Vec<&'a MigratedIdentity> {
+    let mut records = Vec::new();
+    let mut seen = BTreeSet::new();
+    let mut pending = vec![first];
     while let Some(record) = pending.pop() {
         if seen.insert(&record.id) {
             records.push(record);
@@ -55,29 +57,30 @@ impl ServerMigration {
         self.find_pending_members(stores, &mut disabled)?;
         self.find_incomplete_aliases(stores, &mut disabled);
         self.find_locked_users(stores, &mut disabled)?;
+
         for entity in stores.source.values() {
-            let Some(id) = self
-                .target_ids
-                .get(&entity.id)
-                .filter(|_| entity.kind == ENTITY_PATH)
-            else {
+            if entity.kind != ENTITY_PATH {
+                continue;
+            }
+            let Some(id) = self.target_ids.get(&entity.id) else {
                 continue;
             };
             let path = format!("{ENTITY_PATH}/id/{id}");
-            let reason = disabled.get(&entity.id).filter(|_| !entity.is_disabled);
-            if let Some(reason) = reason {
+
+            let reason = disabled.get(&entity.id);
+            if !entity.is_disabled
+                && let Some(reason) = reason
+            {
                 self.report_not_migrated(
                     &entity.report_label(),
                     &format!("disabled on the target: {reason}"),
                 );
             }
+
             let should_disable = entity.is_disabled || reason.is_some();
-            if should_disable
-                != stores
-                    .existing_on_target(entity)
-                    .unwrap_or(entity)
-                    .is_disabled
-            {
+            // An entity that this run created has the source's flag.
+            let on_target = stores.existing_on_target(entity).unwrap_or(entity);
+            if should_disable != on_target.is_disabled {
                 // A failure stops the run, so that logins stay blocked.
                 self.write_gated(&path, json!({"disabled": should_disable}))?;
             }
@@ -85,7 +88,7 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// Entities and groups that lack a policy, an MFA enforcement or members, and everybody in those groups.
+    /// Finds the entities and groups that lack a policy, an MFA enforcement or members, and all members of those groups.
     fn find_missing_restrictions(
         &mut self,
         stores: &MigratedIdentityStores,
@@ -104,11 +107,12 @@ impl ServerMigration {
                 disabled.insert(record.id.clone(), reason);
                 continue;
             }
+
             for group in reachable_records(stores, record, |group| &group.member_groups) {
                 for id in &group.member_entities {
                     disabled.insert(id.clone(), reason.clone());
                 }
-                // Anybody can turn out to be a member at their next login.
+                // Any user can become a member of an external group at their next login.
                 for alias in &group.aliases {
                     self.keep_logins_blocked_by_accessor(&alias.accessor, &reason);
                 }
@@ -116,7 +120,7 @@ impl ServerMigration {
         }
     }
 
-    /// An external group restricts its members at every auth method, but on the target they join it only by a login at its own.
+    /// Finds the members of external groups that have not joined them on the target yet. An external group restricts its members at every auth method, but on the target they join it only by logging in at the group's auth method.
     fn find_pending_members(
         &mut self,
         stores: &MigratedIdentityStores,
@@ -134,6 +138,7 @@ impl ServerMigration {
                 else {
                     continue;
                 };
+
                 let mut other_accessors: Vec<&String> =
                     entity.aliases.iter().map(|alias| &alias.accessor).collect();
                 other_accessors.retain(|accessor| {
@@ -146,6 +151,8 @@ impl ServerMigration {
                 {
                     continue;
                 }
+
+                // Collect every policy that those other logins can get.
                 let mut policies = BTreeSet::from(["default".to_owned()]);
                 for record in reachable_records(stores, entity, |record| &record.parents) {
                     policies.extend(attached_policies(&record.settings));
@@ -156,6 +163,7 @@ impl ServerMigration {
                     }
                     policies.extend(role_policies.get(accessor).into_iter().flatten().cloned());
                 }
+
                 let rules = self.policy_rules(&policies);
                 let restricts = |group: &&MigratedIdentity| {
                     let by_name = format!("identity.groups.names.{}.", group.name);
@@ -172,7 +180,8 @@ impl ServerMigration {
                 };
                 if lineage.iter().any(restricts) {
                     let reason = format!(
-                        "it is not yet a member of the external group {:?}, which restricts its other logins",
+                        "it is not yet a member of the external group {:?}, \
+                         which restricts its other logins",
                         group.name
                     );
                     disabled.insert(id.clone(), reason);
@@ -182,7 +191,7 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// A restriction can be a template of an alias that was not migrated, or of metadata that only a login at the alias's auth method sets.
+    /// Finds the entities that lack alias data which a restricting rule's template needs: an alias that was not migrated, or metadata that only a login at the alias's auth method sets.
     fn find_incomplete_aliases(
         &self,
         stores: &MigratedIdentityStores,
@@ -198,11 +207,15 @@ impl ServerMigration {
                 })
             })
             .collect();
+
         for entity in stores.source.values() {
+            if entity.aliases.len() <= 1 {
+                continue;
+            }
             let existing = stores
                 .existing_on_target(entity)
                 .map(|existing| existing.aliases.as_slice());
-            for alias in entity.aliases.iter().filter(|_| entity.aliases.len() > 1) {
+            for alias in &entity.aliases {
                 let has_logged_in = existing.unwrap_or_default().iter().any(|copy| {
                     copy.has_metadata
                         && self.target_ids.get(&alias.accessor) == Some(&copy.accessor)
@@ -225,7 +238,7 @@ impl ServerMigration {
         }
     }
 
-    /// A lockout cannot be written, so the user's entity is disabled instead.
+    /// Finds the users that are locked out on the source. A lockout cannot be written, so the user's entity is disabled instead.
     fn find_locked_users(
         &mut self,
         stores: &MigratedIdentityStores,
@@ -235,6 +248,7 @@ impl ServerMigration {
             let response = this.source.read(LOCKED_USERS_PATH)?.unwrap_or_default();
             parse_field::<Vec<SourceNamespaceLockouts>>(&response, "by_namespace")
         })?;
+
         let namespaces = locked.unwrap_or_default().into_iter();
         for mount in namespaces.flat_map(|locked| locked.mount_accessors.unwrap_or_default()) {
             for name in mount.alias_identifiers.unwrap_or_default() {
@@ -245,6 +259,7 @@ impl ServerMigration {
                                 && alias.name.eq_ignore_ascii_case(&name)
                         })
                 });
+
                 // The name is not reported: for AppRole, it is the role ID.
                 let reason =
                     "a user is locked out on the source: run -resume when the lockout has expired";
@@ -252,7 +267,7 @@ impl ServerMigration {
                     (Some(owner), _) => {
                         disabled.insert(owner.id.clone(), reason.to_owned());
                     }
-                    // Only LDAP's passwords are valid on the target.
+                    // Only LDAP passwords remain valid on the target.
                     (None, Some(method)) if method.kind == "ldap" => {
                         self.keep_logins_blocked_by_accessor(&mount.mount_accessor, reason);
                     }

@@ -1,22 +1,22 @@
-//! The text of an ACL policy: which rules restrict access, and where they name IDs and accessors.
+//! Analyzes the text of an ACL policy: which rules restrict access, and where they refer to IDs and accessors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use strongroom_kit::{case::Case as _, hcl};
 use uuid::Uuid;
 
-/// The target's IDs and accessors, by the source's.
+/// Maps the source's IDs and accessors to the target's.
 pub(super) type MigratedIdMap = BTreeMap<String, String>;
 
 /// A `path` block.
 pub(super) struct MigratedPolicyRule {
     pub(super) path: String,
     capabilities: BTreeSet<String>,
-    /// It has `deny`, or constrains parameters or response wrapping.
+    /// The rule has `deny`, or constrains parameters or response wrapping.
     pub(super) is_restriction: bool,
 }
 
-/// `None`: the text is not a policy.
+/// Parses the rules of a policy; `None` if the text is not a valid policy.
 pub(super) fn parse(text: &str) -> Option<Vec<MigratedPolicyRule>> {
     let items = hcl::parse(text).ok()?;
     let mut rules = Vec::new();
@@ -50,10 +50,10 @@ impl MigratedPolicyRule {
             })
     }
 
-    /// Whether it can grant a write to `path`, as far as the text before its first wildcard or template shows.
+    /// Whether this rule can grant a write to `path`, judging by the text before its first wildcard or template.
     pub(super) fn may_write(&self, path: &str) -> bool {
         let mut capabilities = self.capabilities.iter();
-        // Without capabilities, it has the older `policy` setting.
+        // A rule without capabilities uses the older `policy` setting.
         let writes = self.capabilities.is_empty()
             || capabilities.any(|name| matches!(name.as_str(), "create" | "update"));
         let covers = if self.literal_prefix() == self.normalized_path() {
@@ -64,12 +64,12 @@ impl MigratedPolicyRule {
         writes && covers
     }
 
-    /// Whether it is wider than `narrow`, as far as the text before its first wildcard shows.
+    /// Whether this rule's path can be wider than that of `narrow`, judging by the text before its first wildcard.
     fn may_cover(&self, narrow: &Self) -> bool {
         let Some((literal, _)) = self.normalized_path().split_once(['*', '+']) else {
             return false;
         };
-        // A template can expand to what the other rule spells out.
+        // A template can expand to the other rule's literal text.
         let prefix = if narrow.path.contains("{{") {
             literal
         } else {
@@ -90,7 +90,7 @@ impl MigratedPolicyRule {
             .unwrap_or_default()
     }
 
-    /// Whether it can cover endpoints that take IDs. Elsewhere an ID is part of a name, such as a secret's, and names do not change.
+    /// Whether this rule can cover endpoints that take IDs. Elsewhere an ID is part of a name, such as a secret's, and names do not change.
     fn covers_id_endpoints(&self) -> bool {
         let stem = self.literal_prefix();
         ["identity/", "sys/locked-users/"]
@@ -115,10 +115,12 @@ impl MigratedPolicyRule {
         {
             return true;
         }
-        // It covers names as well as IDs.
+
+        // A rule without a literal prefix covers names as well as IDs, and names keep the source's ID.
         if self.literal_prefix().is_empty() && id_words(path).any(|(_, word)| is_target_id(word)) {
             return true;
         }
+
         let is_identity_path = path.starts_with("identity/");
         let selector = if let Some(rest) = path.strip_prefix("sys/locked-users/") {
             Some(rest)
@@ -132,7 +134,8 @@ impl MigratedPolicyRule {
         };
         let selector = selector.and_then(|rest| rest.split('/').next());
         let selector = selector.unwrap_or_default().trim_end_matches('*');
-        // What remains is the prefix of an ID, an ID in metadata, or an ID of another namespace.
+
+        // Any other selector is the prefix of an ID, an ID in metadata, or an ID of another namespace.
         !(matches!(selector, "" | "+")
             || is_target_id(selector)
             || selector.strip_prefix("{{").is_some_and(is_id_template)
@@ -140,7 +143,7 @@ impl MigratedPolicyRule {
     }
 }
 
-/// `rest` follows `{{`.
+/// Whether a template expands to an ID. `rest` is the text after its `{{`.
 fn is_id_template(rest: &str) -> bool {
     let template = rest.split("}}").next().unwrap_or_default().trim();
     template.ends_with(".id") && !template.contains("metadata.")
@@ -157,7 +160,7 @@ fn id_words(text: &str) -> impl Iterator<Item = (usize, &str)> {
     })
 }
 
-/// The policy with the target's IDs and accessors: in templates, and in the paths and parameters of endpoints that take them.
+/// Replaces the source's IDs and accessors in a policy with the target's: in templates, and in the paths and parameters of endpoints that take them.
 pub(super) fn translate_ids(
     text: &str,
     rules: &[MigratedPolicyRule],
@@ -169,6 +172,8 @@ pub(super) fn translate_ids(
     if occurrences.is_empty() {
         return text.to_owned();
     }
+
+    // For each `path` block, by the offset of its label: whether it covers endpoints that take IDs.
     let mut blocks = BTreeMap::new();
     for rule in rules {
         let label = format!("\"{}\"", rule.path);
@@ -182,7 +187,9 @@ pub(super) fn translate_ids(
             }
         }
     }
-    let (mut translated, mut copied_up_to) = (String::new(), 0);
+
+    let mut translated = String::new();
+    let mut copied_up_to = 0;
     for (start, source_id, target_id) in occurrences {
         let before = text.get(..start).unwrap_or_default();
         let is_template = before.ends_with("identity.groups.ids.")

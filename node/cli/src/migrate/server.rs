@@ -1,4 +1,4 @@
-//! The two servers. A [`MigrationSource`] has no way to write.
+//! API clients for the source and target of a migration. A [`MigrationSource`] has no methods that write.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use crate::api::{CliClient, CliRequestError};
 
-/// Every migration reads it from both servers, so a token that cannot read it is no longer valid.
+/// Every migration reads this path from both servers, so a token that cannot read it is no longer valid.
 const TOKEN_PROBE_PATH: &str = "sys/auth";
 /// Seconds to wait before each retry of a request that a rate limit quota has rejected.
 const BACKOFF_SECONDS: [u64; 4] = [1, 2, 4, 8];
@@ -19,12 +19,12 @@ const ROOT_NAMESPACE_ONLY_ERRORS: [&str; 3] = [
     "operation unavailable in namespaces",
 ];
 
-/// What stands under `data` in an answer.
+/// The `data` object of a response.
 pub(super) type MigratedFields = Map<String, Value>;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum MigrateError {
-    /// This one thing cannot move; others may.
+    /// One item cannot be migrated; the run continues.
     #[error("{0}")]
     ItemFailed(String),
     /// The run cannot continue: a server is unavailable, sealed or overloaded, or rejects its token.
@@ -35,7 +35,7 @@ pub(super) enum MigrateError {
 pub(super) struct MigrationClient {
     name: &'static str,
     api: CliClient,
-    /// Changes so far.
+    /// The number of write and delete requests so far.
     pub(super) write_count: u64,
 }
 
@@ -49,7 +49,7 @@ impl MigrationClient {
         }
     }
 
-    /// `None`: nothing is there.
+    /// Reads the data at `path`; `None` if it does not exist.
     pub(super) fn read(&mut self, path: &str) -> Result<Option<MigratedFields>, MigrateError> {
         self.get(path, &[])
     }
@@ -65,7 +65,7 @@ impl MigrationClient {
         parse_field(&data.unwrap_or_default(), "keys")
     }
 
-    /// The data of a secret's version; `None`: deleted, destroyed or too old.
+    /// Reads the data of a secret's version; `None` if it is deleted, destroyed or too old.
     pub(super) fn read_version(
         &mut self,
         path: &str,
@@ -126,7 +126,7 @@ impl MigrationClient {
         }
     }
 
-    /// The data of the response. Waits for a rate limit quota, which applies to the migration too.
+    /// Sends a request and returns the data of the response. Backs off and retries when a rate limit quota rejects it.
     fn send(
         &mut self,
         request: impl Fn(&mut CliClient) -> Result<Option<Value>, CliRequestError>,
@@ -148,7 +148,7 @@ impl MigrationClient {
         }))
     }
 
-    /// Whether the failure is about one item, or about the server or its token.
+    /// Determines whether a failure concerns one item, or the server or its token.
     fn classify_error(&mut self, error: &CliRequestError) -> MigrateError {
         let name = self.name;
         let reason = match error {
@@ -166,11 +166,14 @@ impl MigrationClient {
                 return MigrateError::Fatal(format!("the {name}: {error}"));
             }
         };
+
+        // The failure is specific to the item only if the token still works.
         match self.send(|api| api.get(TOKEN_PROBE_PATH)) {
             Ok(_) => MigrateError::ItemFailed(reason),
             Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => {
                 MigrateError::Fatal(format!(
-                    "the {name} rejects its token: it has expired, was revoked, or cannot read {TOKEN_PROBE_PATH}"
+                    "the {name} rejects its token: \
+                     it has expired, was revoked, or cannot read {TOKEN_PROBE_PATH}"
                 ))
             }
             Err(error) => MigrateError::Fatal(format!("the {name}: {error}")),
@@ -200,6 +203,7 @@ pub(super) fn list_recursively(
             }
             other => other?,
         };
+
         for name in names {
             let path = format!("{folder}{name}");
             let mut segments = name.strip_suffix('/').unwrap_or(&name).split('/');
@@ -244,7 +248,7 @@ impl MigrationSource {
     }
 }
 
-/// A field of an answer; the default if it is absent or `null`.
+/// Parses a field of a response; the default value if it is absent or `null`.
 pub(super) fn parse_field<T: DeserializeOwned + Default>(
     object: &MigratedFields,
     name: &str,
@@ -256,7 +260,7 @@ pub(super) fn parse_field<T: DeserializeOwned + Default>(
     }
 }
 
-/// Only these fields.
+/// Copies the named fields of `object`.
 pub(super) fn pick_fields(object: &MigratedFields, names: &[&str]) -> MigratedFields {
     names
         .iter()

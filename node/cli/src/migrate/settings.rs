@@ -1,6 +1,6 @@
-//! Writing an item and checking the result.
+//! Writes items to the target and verifies the result.
 //!
-//! Servers ignore fields that they do not know, and such a field may be a restriction. So what was written is read back.
+//! Servers ignore unknown fields, and such a field may be a restriction, so each item is read back after it is written.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{MigrateError, ServerMigration, server::MigratedFields};
 
 impl ServerMigration {
-    /// Makes these fields at `path` as they are `wanted`; fails if the target has not taken them all.
+    /// Writes the `desired` fields to `path` unless they already match. Fails if the target did not apply all of them.
     pub(super) fn write_and_verify(
         &mut self,
         path: &str,
@@ -26,12 +26,14 @@ impl ServerMigration {
             path,
             build_request_body(&desired, &existing.unwrap_or_default()),
         )?;
+
         let existing = self.target.read_required(path)?;
         check_all_supported(&desired, |name, value| {
             existing
                 .get(name)
                 .is_some_and(|other| values_match(value, other))
         })?;
+
         let is_uncleared = |name: &str| {
             let list = existing.get(name).and_then(Value::as_array);
             list.is_some_and(|list| !list.is_empty())
@@ -45,7 +47,7 @@ impl ServerMigration {
         }
     }
 
-    /// Copies a role or a policy: a new one is copied whole or not at all, and one that an operator has written in its place stays.
+    /// Copies a role or a policy. A new one is copied completely or not at all; one that an operator has written in its place is not deleted.
     pub(super) fn write_all_or_nothing(
         &mut self,
         path: &str,
@@ -65,7 +67,7 @@ impl ServerMigration {
         self.write_and_verify(path, desired)
     }
 
-    /// Deletes an item that this run could not create whole.
+    /// Deletes an item that this run could not create completely.
     pub(super) fn delete_partial_item(&mut self, path: &str) -> Result<(), MigrateError> {
         if matches!(self.target.read(path), Ok(None)) {
             return Ok(());
@@ -74,21 +76,21 @@ impl ServerMigration {
     }
 }
 
-/// Whether all that is `wanted` is so `there`.
+/// Whether every `desired` field has the same value in `existing`.
 pub(super) fn fields_match(desired: &MigratedFields, existing: &MigratedFields) -> bool {
     desired
         .iter()
         .all(|(name, value)| values_match(value, existing.get(name).unwrap_or(&Value::Null)))
 }
 
-/// What to send. In version 0.1.0, `null` would leave a list as it is `there`.
+/// Builds the body that changes `existing` into `desired`. A list or map is cleared with an empty one, because in version 0.1.0 `null` would leave a list unchanged.
 pub(super) fn build_request_body(
     desired: &MigratedFields,
     existing: &MigratedFields,
 ) -> MigratedFields {
     let to_request_field = |(name, value): (&String, &Value)| {
         let value = match (value, existing.get(name)) {
-            // Of `gcp` roles: read as a map, and written as a list.
+            // In `gcp` roles, this field is read as a map but written as a list.
             (Value::Object(labels), _) if name == "bound_labels" => labels
                 .iter()
                 .map(|(key, value)| format!("{key}:{}", value.as_str().unwrap_or_default()))
@@ -120,7 +122,7 @@ fn check_all_supported(
     )))
 }
 
-/// Lists in settings have no order, and a rate of 10 is one of 10.0.
+/// Compares two settings. The order of lists is ignored, all unset values are equal, and 10 equals 10.0.
 fn values_match(left: &Value, right: &Value) -> bool {
     if let (Value::Array(left), Value::Array(right)) = (left, right) {
         // A group can have many thousands of members.

@@ -1,4 +1,4 @@
-//! Quotas, which are copied, and the other settings of the server, which are reported.
+//! Copies quotas, and reports the other server settings, which are not migrated.
 
 use serde_json::{Value, json};
 
@@ -13,19 +13,35 @@ const QUOTA_PATHS: [&str; 2] = ["sys/quotas/lease-count/", "sys/quotas/rate-limi
 const QUOTA_CONFIG_PATH: &str = "sys/quotas/config";
 const SENTINEL_POLICY_PATHS: [&str; 2] = ["sys/policies/egp/", "sys/policies/rgp/"];
 
-/// Lists of what is not copied: the folder, the name that every server has in it, and what to do.
+/// A folder whose items are reported instead of copied.
+struct UnmigratedList {
+    folder: &'static str,
+    /// The item that every server has in the folder, which is not reported; empty if there is none.
+    builtin: &'static str,
+    /// What the operator should do.
+    advice: &'static str,
+}
+
+const fn list(folder: &'static str, builtin: &'static str, advice: &'static str) -> UnmigratedList {
+    UnmigratedList {
+        folder,
+        builtin,
+        advice,
+    }
+}
+
 #[rustfmt::skip]
-const UNMIGRATED_LISTS: [(&str, &str, &str); 10] = [
-    ("identity/oidc/assignment/",              "allow_all", "create the assignment again"),
-    ("identity/oidc/client/",                  "",          "register the client again"),
-    ("identity/oidc/key/",                     "default",   "create the key again"),
-    ("identity/oidc/provider/",                "default",   "create the provider again"),
-    ("identity/oidc/role/",                    "",          "create the role and its key again"),
-    ("identity/oidc/scope/",                   "",          "create the scope again"),
-    ("sys/config/ui/headers/",                 "",          "set the header again"),
-    ("sys/managed-keys/pkcs11/",               "",          "configure the managed key again"),
-    ("sys/namespaces/",                        "",          "migrate it separately, with -from-namespace"),
-    ("sys/storage/raft/snapshot-auto/config/", "",          "configure automatic snapshots again"),
+const UNMIGRATED_LISTS: [UnmigratedList; 10] = [
+    list("identity/oidc/assignment/",              "allow_all", "create the assignment again"),
+    list("identity/oidc/client/",                  "",          "register the client again"),
+    list("identity/oidc/key/",                     "default",   "create the key again"),
+    list("identity/oidc/provider/",                "default",   "create the provider again"),
+    list("identity/oidc/role/",                    "",          "create the role and its key again"),
+    list("identity/oidc/scope/",                   "",          "create the scope again"),
+    list("sys/config/ui/headers/",                 "",          "set the header again"),
+    list("sys/managed-keys/pkcs11/",               "",          "configure the managed key again"),
+    list("sys/namespaces/",                        "",          "migrate it separately, with -from-namespace"),
+    list("sys/storage/raft/snapshot-auto/config/", "",          "configure automatic snapshots again"),
 ];
 
 /// Request headers that Vault audits without being configured to.
@@ -37,7 +53,12 @@ fn default_settings() -> [(&'static str, Value); 5] {
         ("identity/oidc/config", json!({"issuer": ""})),
         (
             "identity/oidc/key/default",
-            json!({"algorithm": "RS256", "allowed_client_ids": ["*"], "rotation_period": 86_400, "verification_ttl": 86_400}),
+            json!({
+                "algorithm": "RS256",
+                "allowed_client_ids": ["*"],
+                "rotation_period": 86_400,
+                "verification_ttl": 86_400,
+            }),
         ),
         (
             "identity/oidc/provider/default",
@@ -52,7 +73,7 @@ fn default_settings() -> [(&'static str, Value); 5] {
 }
 
 impl ServerMigration {
-    /// A Sentinel policy can deny any request, and Strongroom enforces none.
+    /// Keeps all logins blocked if the source has Sentinel policies: one can deny any request, and Strongroom enforces none.
     pub(super) fn check_sentinel(&mut self) -> Result<(), MigrateError> {
         for folder in SENTINEL_POLICY_PATHS {
             let names = self.list_source(folder)?;
@@ -82,12 +103,14 @@ impl ServerMigration {
                 this.write_and_verify(QUOTA_CONFIG_PATH, config)
             })?;
         }
+
         let target_mounts = mounts::read_mounts(|path| self.target.read_required(path))?;
         let unmigrated_mounts: Vec<MigratedMount> =
             mounts::read_mounts(|path| self.source.read_required(path))?
                 .into_iter()
                 .filter(|mount| !target_mounts.iter().any(|other| other.path == mount.path))
                 .collect();
+
         for folder in QUOTA_PATHS {
             let names = self.list_source(folder)?;
             if names.is_none() {
@@ -115,12 +138,13 @@ impl ServerMigration {
         }
         let scope: String = parse_field(&quota, "path")?;
         let mut expected = quota.clone();
-        // In a namespace, reads put its path in front.
+        // In a namespace, reads prefix `path` with the namespace's path, so only its end is compared.
         expected.remove("path");
         let is_copy = |existing: &MigratedFields| {
             let target_scope = existing.get("path").and_then(Value::as_str);
             fields_match(&expected, existing) && target_scope.unwrap_or_default().ends_with(&scope)
         };
+
         if self.target.read(path)?.as_ref().is_some_and(is_copy) {
             return Ok(());
         }
@@ -133,7 +157,7 @@ impl ServerMigration {
         ))
     }
 
-    /// Holds back the logins that could exceed a quota that is missing.
+    /// Keeps the logins blocked that could exceed a quota that was not migrated.
     fn keep_logins_blocked_for_quota(
         &mut self,
         path: &str,
@@ -147,6 +171,7 @@ impl ServerMigration {
             self.keep_logins_blocked(&mount, &reason);
             return Ok(());
         }
+
         let namespaces = self.list_source("sys/namespaces/")?.unwrap_or_default();
         let is_elsewhere = unmigrated_mounts
             .iter()
@@ -160,13 +185,14 @@ impl ServerMigration {
     }
 
     pub(super) fn report_unmigrated_settings(&mut self) -> Result<(), MigrateError> {
-        for (folder, builtin, reason) in UNMIGRATED_LISTS {
-            for name in self.list_source(folder)?.unwrap_or_default() {
-                if name != builtin {
-                    self.report_not_migrated(&format!("{folder}{name}"), reason);
+        for list in UNMIGRATED_LISTS {
+            for name in self.list_source(list.folder)?.unwrap_or_default() {
+                if name != list.builtin {
+                    self.report_not_migrated(&format!("{}{name}", list.folder), list.advice);
                 }
             }
         }
+
         for (path, default) in default_settings() {
             let source_fields = self.read_source_or_empty(path)?;
             let is_default = |default: &MigratedFields| {
@@ -176,12 +202,14 @@ impl ServerMigration {
                 self.report_not_migrated(path, "it differs from the default: set it again");
             }
         }
+
         for name in self.read_source_or_empty("sys/audit")?.keys() {
             self.report_not_migrated(
                 &format!("sys/audit/{name}"),
                 "enable the audit device again",
             );
         }
+
         let path = "sys/config/auditing/request-headers";
         let headers: MigratedFields = parse_field(&self.read_source_or_empty(path)?, "headers")?;
         for (name, settings) in headers {
@@ -193,7 +221,7 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// What the source has at `path`; empty if it has nothing or refuses.
+    /// Reads `path` from the source; empty if it does not exist, or if the read fails, which is reported.
     fn read_source_or_empty(&mut self, path: &str) -> Result<MigratedFields, MigrateError> {
         let source_fields = self.try_or_report(path, |this| this.source.read(path))?;
         Ok(source_fields.flatten().unwrap_or_default())

@@ -1,6 +1,6 @@
 //! An external token helper: the program that `token_helper` in `~/.vault` names. It is run with the argument `get` or `store`.
 //!
-//! Invariant: once a helper is configured, any problem with it is an error. The token never goes to `~/.vault-token` instead.
+//! Invariant: once a helper is configured, any problem with it is an error. The token is never written to `~/.vault-token` instead.
 
 use std::{
     io::{self, Read as _, Write as _},
@@ -18,12 +18,12 @@ use super::is_not_found;
 
 pub(super) struct TokenHelper {
     program: PathBuf,
-    /// Helpers keep a token for each `VAULT_ADDR`.
+    /// Passed as `VAULT_ADDR`, because helpers store a token for each address.
     address: Option<String>,
 }
 
 impl TokenHelper {
-    /// The helper of the command line's configuration file, if it names one.
+    /// Returns the helper that the CLI's configuration file names, if any.
     pub(super) fn from_config(environment: &Environment) -> io::Result<Option<Self>> {
         let Some(file) = config_file(environment) else {
             return Ok(None);
@@ -48,7 +48,7 @@ impl TokenHelper {
         Ok(Some(Self { program, address }))
     }
 
-    /// What it prints: the token, or nothing.
+    /// Runs the helper's `get`, and returns its output: the token, or an empty string.
     pub(super) fn get(&self) -> io::Result<Zeroizing<String>> {
         let mut child = self.spawn("get", Stdio::null(), Stdio::piped())?;
         let mut token = Zeroizing::new(String::new());
@@ -71,7 +71,7 @@ impl TokenHelper {
     }
 
     fn spawn(&self, operation: &str, input: Stdio, output: Stdio) -> io::Result<Child> {
-        // Through the shell, as in Vault, so that a script needs no `#!` line.
+        // Run through the shell, as Vault does, so that a script needs no `#!` line.
         Command::new("/bin/sh")
             .args(["-c", r#""$0" "$1""#])
             .arg(&self.program)
@@ -82,7 +82,7 @@ impl TokenHelper {
             .spawn()
     }
 
-    /// Has no deadline: a helper may ask its user for a passphrase.
+    /// Waits without a timeout, because a helper may prompt the user for a passphrase.
     fn wait_for_success(&self, operation: &str, mut child: Child) -> io::Result<()> {
         let status = child.wait()?;
         if status.success() {
@@ -108,7 +108,7 @@ fn config_file(environment: &Environment) -> Option<PathBuf> {
     files.into_iter().find(|file| Path::is_file(file))
 }
 
-/// The value of `token_helper`. No error quotes the text: Ansible users keep a password in `~/.vault`.
+/// Parses the `token_helper` setting. Errors never quote the text, because Ansible users store a password in `~/.vault`.
 fn parse_token_helper(text: &str) -> Result<Option<String>, String> {
     if !text.to_ascii_lowercase().contains("helper") {
         return Ok(None);
