@@ -1,4 +1,4 @@
-//! The commands, what they say about themselves, and the code behind each.
+//! The table of top-level commands: their help texts, and the code that runs each.
 
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
 use strongroom_cli::{
@@ -38,7 +38,7 @@ pub(crate) struct Cli {
     command: TopLevelCommand,
 }
 
-/// The whole command line for clap.
+/// Builds the clap definition of the whole command line, without clap's `help` subcommands.
 pub(crate) fn clap_command() -> clap::Command {
     fn without_help_command(command: clap::Command) -> clap::Command {
         command
@@ -226,7 +226,8 @@ struct ExternalCommand {
 impl ExternalCommand {
     fn not_included_error(name: &str) -> CliError {
         CliError::Local(format!(
-            "Strongroom has no {name} of its own. Run \"vault {name}\" or \"bao {name}\" with the address of a Strongroom server."
+            "Strongroom has no {name} of its own. Run \"vault {name}\" or \"bao {name}\" with the \
+             address of a Strongroom server."
         ))
     }
 }

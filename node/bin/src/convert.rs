@@ -1,4 +1,4 @@
-//! `operator convert`.
+//! `operator convert`: the flags and output of the offline conversion of format 0.
 
 use std::path::PathBuf;
 
@@ -29,16 +29,19 @@ impl RunCommand for ConvertCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let loaded = config::load(self.files.paths()?, cx.environment);
         let mut config = loaded.map_err(|error| config_failure(&error))?.config;
-        // Also for the HSM's helper process.
+
+        // Set in the configuration, so that it also applies to the HSM helper process.
         config.log_level = LogLevel::Warn;
         init_logging(config.log_level, config.log_format);
-        let request = ConvertOptions {
+
+        let options = ConvertOptions {
             from: &self.from,
             to: &self.to,
             allow_data_loss: self.allow_data_loss,
         };
-        let report = format0::convert(config, &request)
+        let report = format0::convert(config, &options)
             .map_err(|error| CliError::Local(format!("Error converting: {error}")))?;
+
         cx.print(&format!(
             "Success! Converted {} to {} (key/value mounts: {}, secrets: {}).\n",
             report.source.display(),
@@ -52,8 +55,9 @@ impl RunCommand for ConvertCommand {
                 "Use it as this node's data directory, and start the node.\n".to_owned()
             }
             Some(members) => format!(
-                "Use it as this node's data directory, and start the node. It is the only member now. Do not convert again: start the \
-                 other nodes with empty data directories, and let them join. The members were: {}.\n",
+                "Use it as this node's data directory, and start the node. It is the only member \
+                 now. Do not convert again: start the other nodes with empty data directories, \
+                 and let them join. The members were: {}.\n",
                 members.join(", ")
             ),
         })

@@ -1,4 +1,4 @@
-//! `server -dev`: the flags of a development server, the configuration they make, and what it says when it is ready.
+//! `server -dev`: the flags of a development server, the configuration generated from them, and the startup banner.
 
 use std::{
     fs,
@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 use crate::version::VERSION_LINE;
 
 const DEFAULT_LISTEN_ADDRESS: &str = "127.0.0.1:8200";
-/// Vault's names of the files that `-dev-tls` makes.
+/// The files that `-dev-tls` generates have the same names as in Vault.
 const CA_FILE: &str = "vault-ca.pem";
 const CERT_FILE: &str = "vault-cert.pem";
 const KEY_FILE: &str = "vault-key.pem";
@@ -62,18 +62,18 @@ pub(crate) struct DevFlags {
     dev_three_node: bool,
 }
 
-/// A development server as it was asked for.
+/// The settings of a development server, from its flags and the environment.
 pub(crate) struct DevServerSettings {
     address: String,
     pub(crate) root_token: Option<Zeroizing<String>>,
     pub(crate) stores_token: bool,
     pub(crate) kv_version: &'static str,
-    /// Where `-dev-tls` puts its files; `None` inside: wherever they go with the server.
+    /// `None`: TLS is disabled. Otherwise the directory for the files of `-dev-tls`, where `Some(None)` selects the server's temporary directory.
     tls_cert_dir: Option<Option<PathBuf>>,
 }
 
 impl DevFlags {
-    /// `None`: no development server was asked for.
+    /// Validates the flags. Returns `None` if neither `-dev` nor `-dev-tls` is set.
     pub(crate) fn into_settings(
         self,
         environment: &Environment,
@@ -90,6 +90,7 @@ impl DevFlags {
         if !self.dev && !self.dev_tls {
             return Ok(None);
         }
+
         let setting = |flag: Option<String>, variable: &str| {
             flag.or_else(|| environment.find_prefixed(variable).map(|(_, value)| value))
                 .filter(|text| !text.is_empty())
@@ -99,9 +100,11 @@ impl DevFlags {
             && (token.trim() != token.as_str() || HeaderValue::from_str(token).is_err())
         {
             return reject(
-                "-dev-root-token-id: the token must not contain control characters, or leading or trailing spaces",
+                "-dev-root-token-id: the token must not contain control characters, or leading or \
+                 trailing spaces",
             );
         }
+
         Ok(Some(DevServerSettings {
             address: setting(self.dev_listen_address, "DEV_LISTEN_ADDRESS")
                 .unwrap_or_else(|| DEFAULT_LISTEN_ADDRESS.to_owned()),
@@ -114,7 +117,7 @@ impl DevFlags {
 }
 
 impl DevServerSettings {
-    /// The configuration, as JSON. Certificates go to `scratch` if no other place was named.
+    /// Returns the server's configuration as JSON. With TLS, it also generates the certificates: in `temp_dir`, unless a directory was specified.
     pub(crate) fn config_json(&self, temp_dir: &Path) -> Result<Zeroizing<String>, CliError> {
         let key = random_array::<32>().map_err(|error| CliError::Local(error.to_string()))?;
         let cert_dir = match &self.tls_cert_dir {
@@ -131,11 +134,12 @@ impl DevServerSettings {
                 Some(directory)
             }
         };
+
         let file = |name| cert_dir.map(|directory| directory.join(name));
         let settings = json!({
             "listener": {"tcp": {
                 "address": self.address,
-                // Nobody joins it: any free port does.
+                // No node joins a development server, so any free port will do.
                 "cluster_address": "127.0.0.1:0",
                 "tls_disable": cert_dir.is_none(),
                 "tls_cert_file": file(CERT_FILE),
@@ -151,7 +155,7 @@ impl DevServerSettings {
         Ok(Zeroizing::new(settings.to_string()))
     }
 
-    /// What it says as soon as it can be used; the form is Vault's, for programs that wait for it.
+    /// Returns the text to print when the server is ready. It follows Vault's format, because programs wait for it.
     pub(crate) fn startup_banner(
         &self,
         config: &ServerConfig,
@@ -166,6 +170,7 @@ impl DevServerSettings {
             let ca = tls.cert_file.with_file_name(CA_FILE);
             exports.push_str(&format!("    $ export VAULT_CACERT='{}'\n", ca.display()));
         }
+
         let recovery_key = init_result.recovery_keys.first();
         let recovery_key = recovery_key.map(|key| Zeroizing::new(BASE64.encode(&**key)));
         let token_hint = if self.stores_token {
@@ -173,6 +178,7 @@ impl DevServerSettings {
         } else {
             "Log in with\nthe root token below."
         };
+
         // Testcontainers setups wait for the last line.
         Zeroizing::new(format!(
             "==> Strongroom server configuration:\n\n\
@@ -208,7 +214,7 @@ impl DevServerSettings {
     }
 }
 
-/// A CA that nobody keeps the key of, and a certificate of it for this machine.
+/// Generates a CA and a server certificate for this machine, and writes them to `directory`. The CA's private key is discarded.
 fn generate_certificates(directory: &Path, host: &str) -> Result<(), String> {
     let error_text = |error: rcgen::Error| error.to_string();
     let ca_key = KeyPair::generate().map_err(error_text)?;
@@ -224,6 +230,7 @@ fn generate_certificates(directory: &Path, host: &str) -> Result<(), String> {
             names.push(name.to_owned());
         }
     }
+
     let key = KeyPair::generate().map_err(error_text)?;
     let mut server = certificate_params(names, "localhost")?;
     server.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -244,7 +251,7 @@ fn generate_certificates(directory: &Path, host: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Valid for a year, which some clients insist on, and since yesterday, for those whose clock is late.
+/// The certificate is valid for a year, as some clients require, and since yesterday, for clients whose clock is behind.
 fn certificate_params(names: Vec<String>, common_name: &str) -> Result<CertificateParams, String> {
     let mut params = CertificateParams::new(names).map_err(|error| error.to_string())?;
     let now = i64::try_from(strongroom_base::clock::now_ms()).unwrap_or(i64::MAX);
@@ -253,7 +260,8 @@ fn certificate_params(names: Vec<String>, common_name: &str) -> Result<Certifica
         .to_zoned_datetime(jiff::tz::TimeZone::UTC)
         .date();
     let day = |date: jiff::civil::Date| {
-        let (month, day) = (date.month().unsigned_abs(), date.day().unsigned_abs());
+        let month = date.month().unsigned_abs();
+        let day = date.day().unsigned_abs();
         date_time_ymd(date.year().into(), month, day)
     };
     params.not_before = day(today.yesterday().unwrap_or(today));
@@ -264,7 +272,7 @@ fn certificate_params(names: Vec<String>, common_name: &str) -> Result<Certifica
     Ok(params)
 }
 
-/// Anew, so that nobody's rights to an old file hold.
+/// Removes and recreates the file, so that the permissions of an existing file do not carry over.
 fn replace_file(path: &Path, content: &str, mode: u32) -> std::io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),

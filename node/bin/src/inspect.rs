@@ -1,8 +1,6 @@
-//! `operator storage inspect`: what is at rest in a stopped node's data directory, byte for byte.
+//! `operator storage inspect`: prints the data at rest in a stopped node's data directory, byte for byte.
 //!
-//! In: a data directory. Out: every stored key with its layer, length and a hex view; then the log entries that are
-//! newer than anything in the state (after a crash they are applied at the next start). Nothing is decrypted, changed
-//! or replayed.
+//! The output has every stored key with its encryption layer, length and a hex dump; then the log entries that are newer than anything in the state (after a crash they are applied at the next start). Nothing is decrypted, changed or replayed.
 
 use std::{
     io::{self, Write},
@@ -14,10 +12,10 @@ use serde_json::json;
 use strongroom_raft::{LogContent, Op, OpenError, ReadOnlyStores, Stores};
 use strongroom_seal::inspect::{StoredKeyName, ValueLayer, describe, describe_key};
 
-/// Family of the replicated keys; the other one is Raft's own bookkeeping.
+/// The column family of the replicated keys. The other one holds Raft's own bookkeeping.
 const REPLICATED_FAMILY: &str = "kv";
 
-/// Why a data directory could not be shown.
+/// The reason that a data directory could not be printed.
 #[derive(Debug, thiserror::Error)]
 enum StorageInspectError {
     #[error(transparent)]
@@ -26,7 +24,7 @@ enum StorageInspectError {
     Read(#[from] io::Error),
 }
 
-/// Prints the contents of `path`. 0: shown; 1: the directory is in use, damaged or none.
+/// Prints the contents of `path`. The exit code is 1 if the directory is in use, damaged or not a data directory.
 pub(crate) fn run(path: &Path, json: bool) -> ExitCode {
     let mut out = io::BufWriter::new(io::stdout().lock());
     let printed = Stores::open_read_only(path)
@@ -41,7 +39,7 @@ pub(crate) fn run(path: &Path, json: bool) -> ExitCode {
         .and_then(|()| Ok(out.flush()?));
     match printed {
         Ok(()) => ExitCode::SUCCESS,
-        // The reader, `head` for one, has seen enough.
+        // The reader, such as `head`, has closed the pipe.
         Err(StorageInspectError::Read(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
             ExitCode::SUCCESS
         }
@@ -52,9 +50,9 @@ pub(crate) fn run(path: &Path, json: bool) -> ExitCode {
     }
 }
 
-/// One stored value, described.
+/// A stored value, with the descriptions of its key and encryption layer.
 struct InspectedRow {
-    /// Where it was found: `state` or `log`.
+    /// Where the value was found: `state` or `log`.
     location: &'static str,
     key: Vec<u8>,
     name: String,
@@ -76,7 +74,7 @@ impl InspectedRow {
     }
 }
 
-/// Calls `each` for every row; memory stays constant whatever the size of the data.
+/// Calls `visit` for every row of the state, then for every newer write in the log. Memory use does not depend on the size of the data.
 fn for_each_row(
     stores: &ReadOnlyStores,
     mut visit: impl FnMut(InspectedRow) -> Result<(), StorageInspectError>,
@@ -95,6 +93,7 @@ fn for_each_row(
             &row.value,
         ))?;
     }
+
     for entry in stores.log()? {
         let entry = entry?;
         let LogContent::Command(command) = entry.content else {
@@ -113,13 +112,14 @@ fn for_each_row(
 }
 
 fn print_text(stores: &ReadOnlyStores, out: &mut impl Write) -> Result<(), StorageInspectError> {
-    let (mut state_count, mut log_count) = (0_u64, 0_u64);
+    let mut state_count = 0_u64;
+    let mut log_count = 0_u64;
     for_each_row(stores, |row| {
-        *if row.location == "state" {
-            &mut state_count
+        if row.location == "state" {
+            state_count += 1;
         } else {
-            &mut log_count
-        } += 1;
+            log_count += 1;
+        }
         writeln!(
             out,
             "{}\n  layer    {}\n  length   {} bytes\n  written  log entry {}{}",
@@ -136,6 +136,7 @@ fn print_text(stores: &ReadOnlyStores, out: &mut impl Write) -> Result<(), Stora
         print_hex_dump(&row.value, out)?;
         Ok(writeln!(out)?)
     })?;
+
     writeln!(
         out,
         "{state_count} keys in the state, {log_count} newer writes in the log"
@@ -193,8 +194,8 @@ fn format_layer(value: &[u8]) -> String {
             dek_id,
             inner_len,
         } => format!(
-            "seal-wrapped by HSM key {key_version}, suite {suite}, data key {} ({inner_len} bytes of barrier \
-             ciphertext inside)",
+            "seal-wrapped by HSM key {key_version}, suite {suite}, data key {} ({inner_len} bytes \
+             of barrier ciphertext inside)",
             hex::encode(dek_id)
         ),
         ValueLayer::HsmWhole {
@@ -223,7 +224,8 @@ fn format_layer(value: &[u8]) -> String {
             wrapped,
             chunks,
         } => format!(
-            "direct seal wrap by HSM key {key_version}, by {wrapped} of {seals} seals ({chunks} chunks)"
+            "direct seal wrap by HSM key {key_version}, by {wrapped} of {seals} seals ({chunks} \
+             chunks)"
         ),
         ValueLayer::UnknownWrapped => {
             "seal-wrapped in a format that this version does not support".to_owned()
@@ -232,7 +234,7 @@ fn format_layer(value: &[u8]) -> String {
     }
 }
 
-/// Offset, sixteen bytes, and what of them is printable, as `hexdump -C` shows it.
+/// Prints lines of an offset, sixteen bytes and their printable characters, like `hexdump -C`.
 fn print_hex_dump(value: &[u8], out: &mut impl Write) -> io::Result<()> {
     for (line, bytes) in value.chunks(16).enumerate() {
         let hex: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();

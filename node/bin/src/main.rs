@@ -43,7 +43,7 @@ fn main() {
         eprintln!("{reason}");
         exit(1);
     }
-    // Both of our users of TLS, client and server, take the process's default provider. It fails only if there is one.
+    // The TLS client and the TLS server both use the process's default provider. Installing it fails only if one is already set.
     if provider.install_default().is_err() {
         eprintln!("the cryptography provider was set twice");
         exit(1);

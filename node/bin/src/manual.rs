@@ -41,7 +41,7 @@ impl CompletionCommand {
     }
 }
 
-/// What fish calls an old-style option is a long one with one dash.
+/// Turns a long option into what fish calls an old-style option: a long one with a single dash.
 fn with_single_dash_options(line: &str) -> String {
     if line.starts_with("complete ") {
         format!("{}\n", line.replacen(" -l ", " -o ", 1))
@@ -70,12 +70,13 @@ impl ManCommand {
                 CliError::Local(format!("writing {} failed: {error}", path.display()))
             })?;
         }
-        let (count, directory) = (pages.len(), self.directory.display());
+        let count = pages.len();
+        let directory = self.directory.display();
         cx.print(&format!("Success! Wrote {count} pages to: {directory}\n"))
     }
 }
 
-/// Every page's file name and text.
+/// Returns the file name and text of every page.
 fn render_pages(mut commands: Command) -> Vec<(String, String)> {
     commands.build();
     let mut pages = Vec::new();
@@ -83,11 +84,11 @@ fn render_pages(mut commands: Command) -> Vec<(String, String)> {
     while let Some(command) = pending.pop() {
         let subcommands = command
             .get_subcommands()
-            .filter(|subcommands| !subcommands.is_hide_set());
+            .filter(|subcommand| !subcommand.is_hide_set());
         pending.extend(subcommands.cloned());
         let page = clap_mangen::Man::new(command).source(VERSION_LINE);
         let mut text = Vec::new();
-        // A Vec takes everything.
+        // Writing to a `Vec` cannot fail.
         let _ = page.render(&mut text);
         let text = String::from_utf8_lossy(&text).replace(r"\-\-", r"\-");
         pages.push((page.get_filename(), text));

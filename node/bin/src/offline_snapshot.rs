@@ -1,7 +1,6 @@
-//! `operator storage snapshot`.
+//! `operator storage snapshot`: saves a snapshot from the data directory of a stopped node.
 //!
-//! The checksums are not sealed, so the file is restored with `-force`. Sealing would need a login to the HSM, whose PIN guard is in the
-//! data directory, which must not change; and it would vouch for files that anybody with access to the disk could have altered.
+//! The checksums are not sealed, so the file is restored with `-force`. Sealing would need a login to the HSM, whose PIN guard is in the data directory, which must not change; and it would vouch for files that anyone with access to the disk could have altered.
 
 use std::{
     io::{self, Write as _},
@@ -36,7 +35,8 @@ impl RunCommand for OfflineSnapshotCommand {
         let index = state.index();
         if let Some(reason) = state.log_damage() {
             let loss = format!(
-                "the Raft log is incomplete ({reason}), so acknowledged writes after index {index} may be missing"
+                "the Raft log is incomplete ({reason}), so acknowledged writes after index \
+                 {index} may be missing"
             );
             if !self.allow_data_loss {
                 return Err(snapshot_error(format!(
@@ -45,10 +45,11 @@ impl RunCommand for OfflineSnapshotCommand {
             }
             cx.print_stderr(&format!("WARNING! {loss}."));
         }
+
         self.write(&identity, &state).map_err(snapshot_error)?;
         cx.print(&format!(
-            "Success! Saved the data of node {} at index {index}, term {}. The checksums are not sealed: restore it with \
-             \"strongroom operator raft snapshot restore -force\".\n",
+            "Success! Saved the data of node {} at index {index}, term {}. The checksums are not \
+             sealed: restore it with \"strongroom operator raft snapshot restore -force\".\n",
             identity.name,
             state.term()
         ))
@@ -85,6 +86,7 @@ impl OfflineSnapshotCommand {
         if meta.strongroom.seal_keys.is_empty() {
             return Err("the node has not received the cluster's data".to_owned());
         }
+
         let file_error = |error: io::Error| format!("`{}`: {error}", self.file.display());
         let mut target = SnapshotOutputFile::open(&self.file).map_err(file_error)?;
         let out = io::BufWriter::new(&mut target.file);
@@ -100,7 +102,7 @@ impl OfflineSnapshotCommand {
     }
 }
 
-/// A path that cannot be resolved fails when it is opened.
+/// Whether `file` is in `dir` or below it. Returns `false` for a path that cannot be resolved, which fails later when it is opened.
 fn is_inside(file: &Path, dir: &Path) -> bool {
     let parent = file
         .parent()

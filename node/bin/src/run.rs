@@ -1,7 +1,6 @@
 //! Finds the command, reads its flags, runs it, and returns the exit code.
 //!
-//! Results go to standard output, everything else to standard error. Exit codes: 0 done, 1 the command line or
-//! something local is wrong, 2 the server refused, cannot be reached or is sealed, 3 `migrate` has left something behind, 127 no such command.
+//! Results go to standard output, everything else to standard error. Exit codes: 0 for success; 1 for an invalid command line or a local error; 2 if the server rejected the request, is unreachable or is sealed; 3 if `migrate` has left something behind; 127 for an unknown command.
 
 use std::io::{IsTerminal as _, Read, Write};
 
@@ -18,7 +17,7 @@ use super::{
     serve,
 };
 
-/// Runs the process's own command line; the exit code.
+/// Runs the process's command line, and returns the exit code.
 pub(crate) fn main() -> u8 {
     let args: Option<Vec<String>> = std::env::args_os()
         .skip(1)
@@ -28,11 +27,13 @@ pub(crate) fn main() -> u8 {
         eprintln!("the command line must be UTF-8");
         return 1;
     };
+
     if let [first, helper_args @ ..] = args.as_slice()
         && first == hsm_helper::COMMAND
     {
         return hsm_helper::main(helper_args, serve::init_logging);
     }
+
     let environment = Environment::from_process();
     let is_terminal = std::io::stdout().is_terminal();
     let can_prompt = std::io::stdin().is_terminal();
@@ -45,14 +46,15 @@ pub(crate) fn main() -> u8 {
         &mut std::io::stderr(),
         (is_terminal, can_prompt),
     );
+
     match std::io::stdout().flush() {
-        // What nobody reads any more, `head` for one, is no loss; what does not fit on a disk is.
+        // A pipe closed by its reader, such as `head`, is not an error, but a full disk is.
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => code.max(1),
         Ok(()) | Err(_) => code,
     }
 }
 
-/// Runs one command line; the exit code.
+/// Runs one command line, and returns the exit code.
 pub(crate) fn run(
     args: &[String],
     environment: &Environment,
@@ -67,7 +69,7 @@ pub(crate) fn run(
             text,
             exit_code: code,
         }) => {
-            // Nobody reads it any more: nothing left to do.
+            // If the write fails, there is nowhere left to report it.
             let _ = match code {
                 0 => out.write_all(text.as_bytes()),
                 _ => err.write_all(text.as_bytes()),
@@ -75,6 +77,7 @@ pub(crate) fn run(
             return code;
         }
     };
+
     let mut cx = CommandContext {
         server: ServerOptions::default(),
         format: OutputFormat::Table,
@@ -87,6 +90,7 @@ pub(crate) fn run(
         is_terminal,
         can_prompt,
     };
+
     match command.run(&mut cx) {
         Ok(()) => 0,
         Err(CliError::ExitCode(code)) => code,
@@ -105,7 +109,7 @@ pub(crate) fn run(
     }
 }
 
-/// Help, or why there is no command to run.
+/// The help text or a usage error, which is printed instead of running a command.
 struct UsageMessage {
     text: String,
     exit_code: u8,
@@ -119,7 +123,7 @@ fn parse(args: &[String]) -> Result<Cli, UsageMessage> {
         }
         args => flag_syntax::to_clap_args(&definition, args),
     };
-    // As in Vault: an unknown command is 127, an unknown subcommand or flag 1.
+    // As in Vault, an unknown command exits with 127, and an unknown subcommand or flag with 1.
     let first = args.first();
     let is_known_command = first.is_some_and(|first| definition.find_subcommand(first).is_some());
     let matches = definition.try_get_matches_from_mut(args);

@@ -1,4 +1,4 @@
-//! Commands that need no server: `server` itself, and what looks at its files.
+//! `server`, and the commands that work on a server's files instead of calling its API.
 
 use std::{io::IsTerminal as _, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
@@ -89,19 +89,21 @@ impl LogFileFlags {
     }
 }
 
-/// A place for what goes when the server ends.
+/// Creates a temporary directory, which is removed when the server exits.
 fn create_temp_dir() -> Result<ScratchDir, CliError> {
     ScratchDir::create()
         .map_err(|error| CliError::Local(format!("creating a temporary directory: {error}")))
 }
 
-/// Runs a development server, which says how to use it as soon as it can be used.
+/// Runs a development server, and prints its banner when it is ready.
 fn run_development(
     mut dev: DevServerSettings,
     config: Arc<ServerConfig>,
     cx: &mut CommandContext<'_>,
 ) -> ExitCode {
-    let (banner_config, environment, out) = (Arc::clone(&config), cx.environment, &mut *cx.out);
+    let banner_config = Arc::clone(&config);
+    let environment = cx.environment;
+    let out = &mut *cx.out;
     let development = DevServerOptions {
         root_token: dev.root_token.take(),
         kv_version: dev.kv_version,
@@ -137,6 +139,7 @@ impl RunCommand for ServerCommand {
             mut config,
             warnings,
         } = loaded.map_err(|error| config_failure(&error))?;
+
         if config.storage.is_temporary {
             let dir = match temp_dir.take() {
                 Some(dir) => dir,
@@ -144,6 +147,7 @@ impl RunCommand for ServerCommand {
             };
             config.storage.path = temp_dir.insert(dir).path().join("data");
         }
+
         config.log_level = self.log_level.unwrap_or(config.log_level);
         config.log_format = self.log_format.unwrap_or(config.log_format);
         self.log_file.apply(&mut config.log_file);
@@ -153,12 +157,14 @@ impl RunCommand for ServerCommand {
         for warning in &warnings {
             tracing::warn!("{warning}");
         }
+
         strongroom_raft::format0::reject_if_format0(&config.storage.path)
             .map_err(|error| CliError::Local(error.to_string()))?;
         config.storage.persist_node_id().map_err(|error| {
             let path = config.storage.path.display();
             CliError::Local(format!("storing the node ID in {path} failed: {error}"))
         })?;
+
         let pid_file = config.pid_file.clone();
         if let Some(path) = &pid_file {
             std::fs::write(path, format!("{}\n", std::process::id())).map_err(|error| {
@@ -168,11 +174,13 @@ impl RunCommand for ServerCommand {
                 ))
             })?;
         }
+
         let config = Arc::new(config);
         let code = match dev {
             None => strongroom_server::run(config, None),
             Some(dev) => run_development(dev, config, cx),
         };
+
         drop(temp_dir);
         if let Some(path) = pid_file
             && let Err(error) = std::fs::remove_file(&path)
@@ -203,7 +211,7 @@ fn exit_code_to_result(code: ExitCode) -> Result<(), CliError> {
     }
 }
 
-/// To standard error, and to the log file if one is configured.
+/// Starts logging to standard error, and to the log file if one is configured.
 pub(super) fn init_logging(level: LogLevel, format: LogFormat) {
     use strongroom_telemetry::{levels, monitor};
     let level = match level {
@@ -213,17 +221,19 @@ pub(super) fn init_logging(level: LogLevel, format: LogFormat) {
         LogLevel::Warn => Level::WARN,
         LogLevel::Error => Level::ERROR,
     };
+
     let (filter, handle) = reload::Layer::new(levels::filter(level));
     levels::register_reload_handle(level, handle);
     let output = tracing_subscriber::fmt::layer()
         .with_writer(|| log_file::LogOutput)
         .with_ansi(std::io::stderr().is_terminal() && !log_file::is_configured())
-        // It reports a failed write on standard error too, and panics when that fails: a log whose reader has gone must not stop a node.
+        // Otherwise the layer reports a failed write on standard error, and panics if that fails too. A closed log pipe must not stop a node.
         .log_internal_errors(false);
     let output = match format {
         LogFormat::Standard => output.boxed(),
         LogFormat::Json => output.json().boxed(),
     };
+
     let started = tracing_subscriber::registry()
         .with(output.with_filter(filter))
         .with(monitor::layer())
@@ -253,7 +263,9 @@ impl RunCommand for ValidateConfigCommand {
                 .map(config::ConfigDiagnostic::to_string)
                 .collect()
         };
-        let (problems, warnings) = (lines(&problems), lines(&warnings));
+        let problems = lines(&problems);
+        let warnings = lines(&warnings);
+
         let valid = problems.is_empty();
         if cx.format != OutputFormat::Table {
             let report = json!({"valid": valid, "problems": problems, "warnings": warnings});
@@ -269,6 +281,7 @@ impl RunCommand for ValidateConfigCommand {
                 cx.print("Success! The configuration is valid.\n")?;
             }
         }
+
         if valid {
             Ok(())
         } else {
@@ -298,6 +311,7 @@ impl RunCommand for ResetPinGuardCommand {
         if let Some(name) = &self.kms_library {
             return reset_library_pin_guards(cx, config, name);
         }
+
         let name = self.seal.as_ref().unwrap_or(&config.seal_name);
         let others = config
             .other_seals
@@ -307,6 +321,7 @@ impl RunCommand for ResetPinGuardCommand {
         let Some((_, seal)) = seals.find(|(seal_name, _)| *seal_name == name) else {
             return Err(CliError::Local(format!("no seal has the name {name:?}")));
         };
+
         let guard = match seal {
             SealSettings::Pkcs11(seal) => &seal.pin_guard_path,
             seal @ (SealSettings::Static(_)
@@ -317,16 +332,20 @@ impl RunCommand for ResetPinGuardCommand {
                 return Err(CliError::Local(reason));
             }
         };
+
         match strongroom_seal::hsm::guard::reset(guard) {
-        Ok(true) => cx.print(
-            "Success! The PIN will be tried once more. A running node retries within seconds, with the PIN that it was started with.\n",
-        ),
-        Ok(false) => cx.print("This node has no data yet, so there is no PIN guard to reset.\n"),
-        Err(error) => Err(CliError::Local(format!(
-            "writing {} failed: {error}",
-            guard.display()
-        ))),
-    }
+            Ok(true) => cx.print(
+                "Success! The PIN will be tried once more. A running node retries within seconds, \
+                 with the PIN that it was started with.\n",
+            ),
+            Ok(false) => {
+                cx.print("This node has no data yet, so there is no PIN guard to reset.\n")
+            }
+            Err(error) => Err(CliError::Local(format!(
+                "writing {} failed: {error}",
+                guard.display()
+            ))),
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The only place that knows the commit, so that a new commit recompiles no library.
+//! The version line. Only this file contains the commit, so that a new commit recompiles no library.
 
 /// Name, version and commit, as `strongroom version` prints it.
 pub(crate) const VERSION_LINE: &str = env!("STRONGROOM_VERSION_LINE");

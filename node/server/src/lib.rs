@@ -1,4 +1,4 @@
-//! Internal: the server. Configuration in, a serving node out, an exit code at the end.
+//! Internal: the server. It runs a node from a configuration until the node stops, and returns an exit code.
 #![allow(missing_docs, reason = "an internal crate")]
 #![cfg_attr(
     test,

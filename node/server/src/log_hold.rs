@@ -1,28 +1,35 @@
-//! Combines what the consumers of the change stream need into Raft's one hold on the log.
+//! Combines the needs of the change stream's consumers into Raft's single hold on the log.
 
 use std::sync::{Mutex, PoisonError};
 
 use strongroom_raft::Raft;
 
-/// Who reads the change stream.
+/// A reader of the change stream.
 #[derive(Clone, Copy)]
 pub(crate) enum ChangeStreamConsumer {
     Backup,
     Replication,
 }
 
+/// Keeps the log entries that any consumer still needs.
+#[derive(Default)]
+pub(crate) struct LogHold(Mutex<ConsumerHolds>);
+
 /// The index after which each consumer needs the log.
 #[derive(Default)]
-pub(crate) struct LogHold(Mutex<(Option<u64>, Option<u64>)>);
+struct ConsumerHolds {
+    backup: Option<u64>,
+    replication: Option<u64>,
+}
 
 impl LogHold {
-    /// `None`: the consumer needs nothing.
+    /// Keeps the entries after index `after` for `consumer`. `None` releases its hold.
     pub(crate) fn set(&self, raft: &Raft, consumer: ChangeStreamConsumer, after: Option<u64>) {
         let mut holds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match consumer {
-            ChangeStreamConsumer::Backup => holds.0 = after,
-            ChangeStreamConsumer::Replication => holds.1 = after,
+            ChangeStreamConsumer::Backup => holds.backup = after,
+            ChangeStreamConsumer::Replication => holds.replication = after,
         }
-        raft.hold_changes(holds.0.into_iter().chain(holds.1).min());
+        raft.hold_changes(holds.backup.into_iter().chain(holds.replication).min());
     }
 }

@@ -21,10 +21,10 @@ use url::Url;
 use super::{CheckStatus, DiagnoseReport, LocalServerState};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// A certificate that expires sooner is a warning.
+/// A certificate that expires within this many days causes a warning.
 const EXPIRY_WARNING_DAYS: i64 = 30;
 
-/// The address of each TCP listener for clients, with its TLS settings.
+/// Returns the address of each TCP listener for clients, with its TLS settings.
 fn api_listeners(
     config: &ServerConfig,
 ) -> impl Iterator<Item = (SocketAddr, Option<&ListenerTls>)> {
@@ -32,7 +32,7 @@ fn api_listeners(
     listeners.map(|listener| (listener.address, listener.tls.as_ref()))
 }
 
-/// `holds_data`: some process has locked the data directory.
+/// Detects a server that already runs with `config`. `holds_data_lock` is whether some process has locked the data directory.
 pub(super) async fn find_server(config: &ServerConfig, holds_data_lock: bool) -> LocalServerState {
     let mut is_port_in_use = false;
     for (address, tls) in api_listeners(config) {
@@ -65,13 +65,16 @@ pub(super) async fn read_unauthenticated(url: &str, path: &str) -> Option<Value>
         max_retries: 0,
     });
     client.disable_redirects();
-    let (url, headers, body) = (format!("{url}/v1/{path}"), HeaderMap::new(), Bytes::new());
+
+    let url = format!("{url}/v1/{path}");
     let response = client
-        .send(&Method::GET, &url, &headers, &body)
+        .send(&Method::GET, &url, &HeaderMap::new(), &Bytes::new())
         .await
         .ok()?;
-    let body = serde_json::from_slice(response.body()).ok();
-    body.filter(|_| response.status().is_success())
+    if !response.status().is_success() {
+        return None;
+    }
+    serde_json::from_slice(response.body()).ok()
 }
 
 pub(super) async fn check(
@@ -87,6 +90,7 @@ pub(super) async fn check(
         let (status, message) = check_port(address, server).await;
         report.add(&format!("{kind} {address}"), status, message);
     }
+
     for (address, tls) in api_listeners(config) {
         let name = format!("TLS {address}");
         match tls {
@@ -124,14 +128,14 @@ async fn check_port(address: SocketAddr, server: &LocalServerState) -> (CheckSta
     (status, message.to_owned())
 }
 
-/// By connecting: binding the port could make a starting server fail.
+/// Tests the port by connecting to it, because binding it could make a starting server fail.
 async fn is_in_use(address: SocketAddr) -> bool {
     let is_local_address = TcpListener::bind((address.ip(), 0)).await.is_ok();
     let connecting = tokio::time::timeout(TIMEOUT, TcpStream::connect(connect_address(address)));
     is_local_address && matches!(connecting.await, Ok(Ok(_)))
 }
 
-/// Where this machine reaches a listener.
+/// Returns the address at which this machine reaches a listener: loopback, if it listens on all interfaces.
 fn connect_address(address: SocketAddr) -> SocketAddr {
     match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => (Ipv4Addr::LOCALHOST, address.port()).into(),
@@ -140,14 +144,14 @@ fn connect_address(address: SocketAddr) -> SocketAddr {
     }
 }
 
-/// The host of `api_addr`, if that has the port of the listener at `address`.
+/// Returns the host of `api_addr`, if `api_addr` has the port of the listener at `address`.
 fn api_host(config: &ServerConfig, address: SocketAddr) -> Option<ServerName<'static>> {
     let url = Url::parse(&config.api_addr).ok();
     let url = url.filter(|url| url.port_or_known_default() == Some(address.port()))?;
     ServerName::try_from(url.host_str()?.trim_matches(['[', ']']).to_owned()).ok()
 }
 
-/// Loading the configuration has checked that certificate and key are a pair.
+/// Checks the validity period, the host name and the key file's mode. Loading the configuration has already verified that the key matches the certificate.
 fn check_tls(
     name: &str,
     tls: &ListenerTls,
@@ -164,9 +168,10 @@ fn check_tls(
             );
         }
     };
+
     for (position, certificate) in chain.iter().enumerate() {
         let (status, message) = check_validity(certificate);
-        // Clients may have a path that avoids an expired CA certificate.
+        // Clients may build a chain that avoids an expired CA certificate.
         let max_severity = if position == 0 {
             CheckStatus::Fail
         } else {
@@ -174,6 +179,7 @@ fn check_tls(
         };
         report.add(name, status.min(max_severity), message);
     }
+
     if let (Some(host), Some(leaf)) = (host, chain.first())
         && ParsedCertificate::try_from(leaf)
             .and_then(|leaf| verify_server_name(&leaf, host))
@@ -185,6 +191,7 @@ fn check_tls(
         );
         report.add(name, CheckStatus::Warn, message);
     }
+
     if std::fs::metadata(&tls.key_file).is_ok_and(|key| key.mode() & 0o004 != 0) {
         let message = format!("{} is world-readable", tls.key_file.display());
         report.add(name, CheckStatus::Warn, message);
@@ -192,7 +199,7 @@ fn check_tls(
 }
 
 fn read_certificate_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    // The file may have the key, too.
+    // The file may also contain the private key.
     let content = zeroize::Zeroizing::new(std::fs::read(path).map_err(|error| error.to_string())?);
     strongroom_kit::pem::certificates(&String::from_utf8_lossy(&content))
         .map_err(|error| error.to_string())
@@ -205,9 +212,12 @@ fn check_validity(certificate: &CertificateDer<'_>) -> (CheckStatus, String) {
             "a certificate cannot be parsed".to_owned(),
         );
     };
+
     let now = i64::try_from(clock::now_ms() / 1000).unwrap_or(i64::MAX);
-    let (not_before, not_after) = (parsed.validity().not_before, parsed.validity().not_after);
+    let not_before = parsed.validity().not_before;
+    let not_after = parsed.validity().not_after;
     let days_left = not_after.timestamp().saturating_sub(now) / 86_400;
+
     let (status, description) = if now < not_before.timestamp() {
         (
             CheckStatus::Fail,

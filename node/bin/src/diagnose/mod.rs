@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A running server is not disturbed: none of its ports is bound, none of its files is locked or written, and its HSM is not used.
-//! - Nothing is written but the PIN guard, by a login that the server would make at its start ([`seal`]).
+//! - Only the PIN guard is written, by the same login that the server would perform at startup ([`seal`]).
 
 mod listeners;
 mod peers;
@@ -42,7 +42,7 @@ pub(crate) struct DiagnoseCommand {
     _debug: bool,
 }
 
-/// From best to worst, with the names of Vault's JSON.
+/// The outcome of a check, ordered from best to worst. It serializes to the names in Vault's JSON.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum CheckStatus {
@@ -78,7 +78,7 @@ impl DiagnoseReport {
         }
     }
 
-    /// Prints the results, and gives Vault's exit codes.
+    /// Prints the results, and returns Vault's exit code: 1 for a failure, 2 for a warning.
     fn finish(&self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let worst = self.0.iter().map(|check| check.status).max();
         if cx.format == OutputFormat::Table {
@@ -100,6 +100,7 @@ impl DiagnoseReport {
             let report = json!({"name": "Diagnose", "status": worst, "children": self.0});
             response::print_structured(cx, &report)?;
         }
+
         match worst {
             Some(CheckStatus::Fail) => Err(CliError::ExitCode(1)),
             Some(CheckStatus::Warn) => Err(CliError::ExitCode(2)),
@@ -108,10 +109,10 @@ impl DiagnoseReport {
     }
 }
 
-/// What is known of a server that runs with this configuration.
+/// Whether a server is already running with this configuration.
 enum LocalServerState {
     Stopped,
-    /// It responds at this URL.
+    /// A server responds at this URL.
     Responding(String),
     /// The data directory is locked or a port is in use, but nothing responds to this command.
     Unresponsive {

@@ -16,7 +16,7 @@ use super::{CheckStatus, DiagnoseReport};
 
 const CHECK_NAME: &str = "Peers";
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// A larger difference between two clocks is a warning, seconds.
+/// A larger difference between a peer's clock and the local one causes a warning.
 const MAX_CLOCK_SKEW_SECS: u64 = 5;
 
 pub(super) async fn check(config: &ServerConfig, report: &mut DiagnoseReport) {
@@ -41,8 +41,8 @@ pub(super) async fn check(config: &ServerConfig, report: &mut DiagnoseReport) {
     }
 }
 
-async fn resolve_peer_urls(peers: &RetryJoinTarget) -> Result<Vec<String>, String> {
-    match peers {
+async fn resolve_peer_urls(target: &RetryJoinTarget) -> Result<Vec<String>, String> {
+    match target {
         RetryJoinTarget::LeaderApiAddr(url) => Ok(vec![url.clone()]),
         RetryJoinTarget::AutoJoin {
             provider,
@@ -66,12 +66,13 @@ async fn check_peer(
 ) -> (CheckStatus, String) {
     let health = match get_json(url, tls, "sys/health").await {
         Ok(health) => health,
-        // It may not have been started yet.
+        // The peer may not have been started yet.
         Err(error) if !error.is_tls_handshake_failure() => {
             return (CheckStatus::Warn, format_chain(&error));
         }
         Err(error) => return (CheckStatus::Fail, format_chain(&error)),
     };
+
     let flag = |name: &str| health.get(name).and_then(Value::as_bool);
     let peer_cluster_id = health
         .get("cluster_id")
@@ -85,6 +86,7 @@ async fn check_peer(
             format!("it belongs to the cluster {peer_id}, and this node to {local_id}"),
         );
     }
+
     let time = health.get("server_time_utc").and_then(Value::as_u64);
     let skew = time.map_or(0, |time| time.abs_diff(clock::now_ms() / 1000));
     if skew > MAX_CLOCK_SKEW_SECS {
@@ -93,6 +95,7 @@ async fn check_peer(
             format!("its clock differs from this machine's by {skew} seconds"),
         );
     }
+
     match (flag("initialized"), flag("sealed")) {
         (Some(false), _) => (
             CheckStatus::Ok,
@@ -129,7 +132,7 @@ async fn check_cluster_port(url: &str, tls: &ClientTlsSettings) -> (CheckStatus,
     }
 }
 
-/// `Null` for a body that is not JSON.
+/// Returns `Null` for a body that is not JSON.
 async fn get_json(
     url: &str,
     tls: &ClientTlsSettings,

@@ -1,9 +1,8 @@
-//! Checks that each seal is reachable and opens this node's keys.
+//! Checks that each seal is reachable and decrypts this node's keys.
 //!
 //! Invariants
-//! - A PIN is tried only under the server's own PIN guard. So a PIN that the server would not try is not tried, and one that is refused
-//!   here is not tried again by the server.
-//! - There is no login while a server may be running, nor where the server could not read the guard afterwards.
+//! - A PIN is tried only under the server's own PIN guard. So a PIN that the server would not try is not tried, and one that is rejected here is not tried again by the server.
+//! - No login is attempted while a server may be running, or if the server could not read the guard afterwards.
 //! - No key is generated in an HSM.
 
 use std::{os::unix::fs::MetadataExt as _, time::Duration};
@@ -21,7 +20,7 @@ use strongroom_server::{CloudKmsKey, SealBundle, TransitSealKey, build_seals, ha
 use super::{CheckStatus, DiagnoseReport, LocalServerState, listeners};
 
 const CHECK_NAME: &str = "Seal";
-/// For all calls to one seal. Generous: a login that is abandoned counts in the guard as one without an outcome.
+/// The limit for all calls to one seal. It is generous because the PIN guard counts an abandoned login as one with an unknown outcome.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 type SealCheckOutcome = (CheckStatus, String);
@@ -47,7 +46,7 @@ pub(super) async fn check(
     report.add(CHECK_NAME, status, message);
 }
 
-/// What the running server knows from its own regular tests of the seal.
+/// Reports the result of the running server's own periodic tests of the seal.
 async fn check_running_server(url: &str) -> SealCheckOutcome {
     let status = listeners::read_unauthenticated(url, "sys/seal-status")
         .await
@@ -56,6 +55,7 @@ async fn check_running_server(url: &str) -> SealCheckOutcome {
         .await
         .unwrap_or_default();
     let backends = backends.get("data").unwrap_or(&backends);
+
     let has_flag = |response: &Value, field: &str, value: bool| {
         response.get(field) == Some(&Value::Bool(value))
     };
@@ -91,6 +91,7 @@ async fn check_running_server(url: &str) -> SealCheckOutcome {
             &status,
         )
     };
+
     let warnings = source.get("warnings").and_then(Value::as_array);
     let mut parts = vec![format!("the running server {description}")];
     parts.extend(warnings.into_iter().flatten().map(display_value));
@@ -107,10 +108,12 @@ async fn check_stopped(config: &ServerConfig, report: &mut DiagnoseReport) {
         Ok(bundle) => bundle,
         Err(error) => return report.add(CHECK_NAME, CheckStatus::Fail, format_chain(&error)),
     };
-    // Before any key is in memory. The server's service may have other limits than this shell.
+
+    // Harden the process before any key is in memory. A failure is only a warning: the server's service may have other limits than this shell.
     if let Err(error) = harden(!config.disable_mlock) {
         report.add("Memory", CheckStatus::Warn, format_chain(&error));
     }
+
     let configured = config.seals();
     let mut outcomes = Vec::new();
     for (seal_config, seal) in configured
@@ -123,6 +126,7 @@ async fn check_stopped(config: &ServerConfig, report: &mut DiagnoseReport) {
         };
         outcomes.push((&seal_config.name, outcome));
     }
+
     // One seal is enough to unseal; initialization needs all.
     let can_unseal = bundle.is_some()
         && outcomes
@@ -142,7 +146,7 @@ async fn check_stopped(config: &ServerConfig, report: &mut DiagnoseReport) {
     }
 }
 
-/// Why the seal is not tried.
+/// Returns the outcome to report instead if the seal must not be tried.
 fn skip_reason(
     config: &ServerConfig,
     seal_config: &NamedSealSettings,
@@ -157,6 +161,8 @@ fn skip_reason(
     if seal_config.disabled && !is_initialized {
         return Some((CheckStatus::Skip, "it is disabled".to_owned()));
     }
+
+    // Only an HSM has a PIN guard, which the server must be able to read afterwards.
     seal_config.seal.hsm()?;
     let dir = config.storage.path.display();
     let remedy = match std::fs::metadata(&config.storage.path) {
@@ -168,7 +174,8 @@ fn skip_reason(
         Err(_) => format!("create {dir} first"),
     };
     let message = format!(
-        "no PIN was tried, because the server must be able to read the result in its PIN guard: {remedy}"
+        "no PIN was tried, because the server must be able to read the result in its PIN guard: \
+         {remedy}"
     );
     Some((CheckStatus::Warn, message))
 }
@@ -184,11 +191,11 @@ async fn check_seal(
     };
     let check = Box::pin(exercise_seal(&hsm, &seal_config.seal, bundle));
     let result = tokio::time::timeout(TIMEOUT, check).await;
-    // At once, or it would reconnect as a server does.
+    // Shut down immediately, or the HSM would be reconnected as in a server.
     hsm.shutdown().await;
     match result.unwrap_or(Err(HsmError::Timeout)) {
         Ok(outcome) => outcome,
-        // A migration from unseal keys.
+        // The cluster is migrating from unseal keys.
         Err(error @ HsmError::Locked) => (CheckStatus::Warn, format_chain(&error)),
         Err(error) => (CheckStatus::Fail, format_chain(&error)),
     }
@@ -207,6 +214,7 @@ async fn exercise_seal(
             return Err(error);
         }
     }
+
     if let Some(bundle) = bundle {
         hsm.open(&bundle.config).await?;
         return Ok(match bundle.verify_decrypts(hsm).await {
@@ -217,6 +225,8 @@ async fn exercise_seal(
             Err(error) => (CheckStatus::Fail, format_chain(&error)),
         });
     }
+
+    // The node has no keys yet, so test the seal on its own.
     let message = match seal {
         SealSettings::Pkcs11(_) => {
             let key = hsm.plan_key().await?;

@@ -14,7 +14,7 @@ use strongroom_raft::{RaftIdentity, free_bytes_above_reserve};
 use super::{CheckStatus, DiagnoseReport};
 
 const CHECK_NAME: &str = "Storage";
-/// Less room above the reserve is a warning, bytes.
+/// Less free space than this above the reserve causes a warning.
 const LOW_SPACE_BYTES: u64 = 1 << 30;
 
 pub(super) fn check(config: &ServerConfig, report: &mut DiagnoseReport) {
@@ -25,6 +25,7 @@ pub(super) fn check(config: &ServerConfig, report: &mut DiagnoseReport) {
             "storage \"inmem\" loses all data when the server stops",
         );
     }
+
     let dir = &config.storage.path;
     let nearest = nearest_existing(dir);
     let (status, message) = check_directory(dir, &nearest);
@@ -35,6 +36,7 @@ pub(super) fn check(config: &ServerConfig, report: &mut DiagnoseReport) {
     if let Err(error) = strongroom_raft::format0::reject_if_format0(dir) {
         return report.add(CHECK_NAME, CheckStatus::Fail, format_chain(&error));
     }
+
     let node_id = &config.storage.node_id;
     let (status, message) = match RaftIdentity::load(dir) {
         Ok(None) => (
@@ -55,6 +57,7 @@ pub(super) fn check(config: &ServerConfig, report: &mut DiagnoseReport) {
         Err(error) => (CheckStatus::Fail, format_chain(&error)),
     };
     report.add(CHECK_NAME, status, message);
+
     let (status, message) =
         match free_bytes_above_reserve(&nearest, config.storage.disk_reserve_bytes) {
             Ok(0) => (
@@ -77,12 +80,12 @@ pub(super) fn check(config: &ServerConfig, report: &mut DiagnoseReport) {
     report.add("Disk", status, message);
 }
 
-/// Whether a process holds the data directory. The kernel's list is read: trying the lock could make a starting server fail.
+/// Whether a process has locked the data directory. This reads the kernel's list of locks, because trying the lock could make a starting server fail.
 pub(super) fn is_locked(config: &ServerConfig) -> bool {
     let Ok(lock) = fs::metadata(config.storage.path.join("raft.lock")) else {
         return false;
     };
-    // Without the device, which overlay and btrfs report differently there.
+    // Match only the inode: overlay and btrfs report a different device in `/proc/locks`.
     let inode = format!(":{} ", lock.ino());
     let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
     locks
@@ -110,6 +113,7 @@ fn check_directory(dir: &Path, nearest: &Path) -> (CheckStatus, String) {
         }
         result => usable.and(result),
     };
+
     match metadata {
         Err(error) => (
             CheckStatus::Fail,

@@ -1,12 +1,11 @@
 //! Converts a data directory or a snapshot file of format 0, offline: `strongroom operator convert`.
 //!
-//! Steps: (1) the source is opened and checked, (2) the HSM opens its keys, (3) every row is decrypted once and the few changes are
-//! computed, (4) the rows are written as a snapshot of feature level 1, (5) for a directory, that snapshot is restored as a cluster of one.
+//! Steps: (1) the source is opened and checked, (2) the HSM decrypts its keys, (3) every row is decrypted once and the few changes are computed, (4) the rows are written as a snapshot of feature level 1, (5) for a directory, that snapshot is restored as a single-node cluster.
 //!
 //! Invariants
 //! - The source is only read, and only ciphertext is written.
-//! - The target appears whole, by one rename, or not at all.
-//! - A converted directory keeps the cluster id and gets a new CA, so nodes with the old data cannot connect to it.
+//! - The target is created atomically, by one rename.
+//! - A converted directory keeps the cluster ID and gets a new CA, so nodes with the old data cannot connect to it.
 
 mod records;
 mod source;
@@ -26,10 +25,10 @@ use tokio::runtime::Runtime;
 
 use self::{records::ConvertedRecords, source::ConvertSource, workspace::ConvertWorkspace};
 
-/// The Raft id of a cluster's first node.
+/// The Raft ID of a cluster's first node.
 const FIRST_RAFT_ID: u64 = 1;
 
-/// Why nothing was converted.
+/// The reason that a conversion failed.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct ConvertError(String);
@@ -39,13 +38,13 @@ impl ConvertError {
         Self(format_chain(&error))
     }
 
-    /// For `map_err`: what went wrong with the file or directory at `path`.
+    /// Returns a function for `map_err` that adds `path` to an I/O error.
     fn with_path(path: &Path) -> impl Fn(io::Error) -> Self {
         move |error| Self(format!("`{}`: {}", path.display(), format_chain(&error)))
     }
 }
 
-/// What to convert.
+/// The sources and the target of a conversion.
 pub(crate) struct ConvertOptions<'a> {
     /// One snapshot file, or data directories of one cluster.
     pub(crate) from: &'a [PathBuf],
@@ -54,9 +53,9 @@ pub(crate) struct ConvertOptions<'a> {
     pub(crate) allow_data_loss: bool,
 }
 
-/// What was converted.
+/// The summary of a successful conversion.
 pub(crate) struct ConvertReport {
-    /// The file or directory whose data was taken.
+    /// The file or directory whose data was converted.
     pub(crate) source: PathBuf,
     pub(crate) mounts: usize,
     pub(crate) secrets: u64,
@@ -71,27 +70,32 @@ pub(crate) fn convert(
 ) -> Result<ConvertReport, ConvertError> {
     let has_one_seal = config.other_seals.is_empty() && !config.break_glass;
     let (SealSettings::Pkcs11(seal), true) = (&mut config.seal, has_one_seal) else {
-        let reason = "the configuration must have the seal \"pkcs11\" that the data was written with, and no other seal";
+        let reason = "the configuration must have the seal \"pkcs11\" that the data was written \
+                      with, and no other seal";
         return Err(ConvertError(reason.to_owned()));
     };
+
     let source = ConvertSource::open(options.from, options.allow_data_loss)?;
     let workspace = ConvertWorkspace::create(options.to, options.from)?;
     seal.pin_guard_path = workspace.prepare_pin_guard(&seal.pin_guard_path, options.from)?;
+
     harden(!config.disable_mlock).map_err(ConvertError::from_error)?;
     let runtime = Runtime::new().map_err(ConvertError::from_error)?;
     let hsm =
         runtime.block_on(async { Hsm::with_seals(build_seals(&config.seals(), &config), false) });
     let hsm = hsm.map_err(ConvertError::from_error)?;
+
     let written = write_converted(config, &source, &workspace, &hsm, &runtime);
     runtime.block_on(hsm.shutdown());
     // A thread may be in an HSM call that never returns.
     runtime.shutdown_background();
+
     let (result_path, report) = written?;
     workspace.publish(&result_path)?;
     Ok(report)
 }
 
-/// Steps 2 to 5; gives the path of the result in `workspace`.
+/// Runs steps 2 to 5, and returns the path of the result in `workspace`.
 fn write_converted(
     mut config: ServerConfig,
     source: &ConvertSource,
@@ -105,6 +109,7 @@ fn write_converted(
         .write_snapshot(&result_path, hsm, runtime)
         .map_err(ConvertError::with_path(&result_path))?;
     let candidate = RestoreCandidate::verify(snapshot).map_err(ConvertError::from_error)?;
+
     let mut members = None;
     if let ConvertSource::Directories(cluster) = source {
         let (_, old_identity) = cluster.source();
@@ -118,6 +123,7 @@ fn write_converted(
         )))?;
         members = Some(cluster.members());
     }
+
     let report = ConvertReport {
         source: source.path().to_owned(),
         mounts: records.converted.mounts,
@@ -127,7 +133,7 @@ fn write_converted(
     Ok((result_path, report))
 }
 
-/// Creates the data directory of `config` as the only node of `old`'s cluster, with the data of `candidate`.
+/// Creates the data directory of `config` as the only node of `old_identity`'s cluster, with the data of `candidate`.
 async fn restore_as_single_node(
     mut config: ServerConfig,
     old_identity: &RaftIdentity,
@@ -138,11 +144,12 @@ async fn restore_as_single_node(
     if storage.node_id_is_new {
         storage.node_id.clone_from(&old_identity.name);
     }
-    // The name may have been read from the old directory; the new one needs its own copy.
+    // The node ID may have been read from the old directory; the new one needs its own copy.
     storage.node_id_is_new = true;
     storage
         .persist_node_id()
         .map_err(ConvertError::with_path(&storage.path))?;
+
     let identity = RaftIdentity {
         cluster_id: old_identity.cluster_id,
         raft_id: FIRST_RAFT_ID,
@@ -150,6 +157,7 @@ async fn restore_as_single_node(
     };
     let dir = &config.storage.path;
     identity.save(dir).map_err(ConvertError::from_error)?;
+
     let node = bootstrap(&config, dir)
         .await
         .map_err(ConvertError::from_error)?;

@@ -1,4 +1,4 @@
-//! Opens the keys of a source, has its rows converted, and writes the result as a snapshot file.
+//! Decrypts the keys of a source, converts its rows, and writes the result as a snapshot file.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,10 +30,10 @@ use tokio::runtime::Runtime;
 
 use super::{ConvertError, source::ConvertSource};
 
-/// The rows with plain names. Their bytes are the same in both formats.
+/// The core rows, whose names are not encrypted. Their bytes are the same in both formats.
 const CORE_ROW_NAMES: [&str; 4] = [SEAL_CONFIG, ROOT_KEY, RECOVERY_KEY, KEYRING];
 
-/// A verified source, and what changes in it.
+/// A verified source, and the changes that convert it.
 pub(super) struct ConvertedRecords<'a> {
     source: &'a ConvertSource,
     pub(super) converted: Format0Conversion,
@@ -48,6 +48,7 @@ impl<'a> ConvertedRecords<'a> {
     ) -> Result<Self, ConvertError> {
         let keyring = decrypt_keyring(source, hsm, runtime)?;
         let barrier = BarrierPort::new(Barrier::new(keyring), Arc::default());
+
         if let ConvertSource::Snapshot {
             path,
             file,
@@ -61,7 +62,8 @@ impl<'a> ConvertedRecords<'a> {
                 let reason = format!("`{path}` is not a snapshot of format 0; restore it as it is");
                 return Err(ConvertError(reason));
             }
-            // The result is sealed anew, which must not make a modified snapshot valid.
+
+            // The result gets newly sealed checksums, which must not make a modified snapshot valid.
             match runtime.block_on(hsm.unwrap_core(SUMS_PATH, &verified_archive.sealed)) {
                 Ok(sums) if *sums.as_ref() == *verified_archive.sums => {}
                 Ok(_) | Err(HsmError::Rejected) => {
@@ -72,19 +74,19 @@ impl<'a> ConvertedRecords<'a> {
                 Err(error) => return Err(ConvertError::from_error(error)),
             }
         }
+
         let wrap = SealWrapPort::new(Arc::new(SealWrapper::new(hsm.clone())));
-        let (mut converter, core) = (
-            Format0Converter::new(&barrier, &wrap),
-            CORE_ROW_NAMES.map(core_key),
-        );
+        let mut converter = Format0Converter::new(&barrier, &wrap);
+        let core_keys = CORE_ROW_NAMES.map(core_key);
         let verified = source.for_each_row(&mut |key, _, value| {
-            if core.iter().any(|core| core == key) {
+            if core_keys.iter().any(|core| core == key) {
                 return Ok(());
             }
             let added = runtime.block_on(converter.add(key, value));
             added.map_err(io::Error::other)
         });
         verified.map_err(ConvertError::with_path(source.path()))?;
+
         let converted = runtime
             .block_on(converter.finish())
             .map_err(ConvertError::from_error)?;
@@ -98,12 +100,15 @@ impl<'a> ConvertedRecords<'a> {
         hsm: &Hsm,
         runtime: &Runtime,
     ) -> io::Result<File> {
-        let (mut length, mut rows) = (Length::empty(), 0);
+        // The metadata needs the size and number of the rows, so a first pass counts them.
+        let mut length = Length::empty();
+        let mut rows = 0;
         self.for_each_row(&mut |key, _, value| {
             length.add(key, value);
             rows += 1;
             Ok(())
         })?;
+
         let mut meta = self.source.meta().stamp();
         meta.size = length.0;
         let details = &mut meta.strongroom;
@@ -111,6 +116,7 @@ impl<'a> ConvertedRecords<'a> {
         let new_puts = self.converted.changes.puts.len();
         details.puts = details.puts.saturating_add(new_puts as u64);
         VERSION.clone_into(&mut details.software);
+
         let seal_checksums = |sums: &[u8]| {
             let sealed = runtime.block_on(hsm.wrap_core(SUMS_PATH, sums));
             sealed.map_err(io::Error::other)
@@ -143,13 +149,14 @@ impl<'a> ConvertedRecords<'a> {
     }
 }
 
-/// Has the HSM open root key, keyring and recovery key of `source`.
+/// Decrypts the root key and the keyring of `source` with the HSM, and checks that the recovery key decrypts too.
 fn decrypt_keyring(
     source: &ConvertSource,
     hsm: &Hsm,
     runtime: &Runtime,
 ) -> Result<Keyring, ConvertError> {
-    let (keys, mut rows) = (CORE_ROW_NAMES.map(core_key), BTreeMap::new());
+    let keys = CORE_ROW_NAMES.map(core_key);
+    let mut rows = BTreeMap::new();
     let read = source.for_each_row(&mut |key, _, value| {
         if let Some((name, _)) = CORE_ROW_NAMES
             .iter()
@@ -161,6 +168,7 @@ fn decrypt_keyring(
         Ok(())
     });
     read.map_err(ConvertError::with_path(source.path()))?;
+
     let row = |name: &str| {
         rows.get(name).ok_or_else(|| {
             let path = source.path().display();
@@ -171,6 +179,7 @@ fn decrypt_keyring(
     };
     let config = SealConfig::from_json(row(SEAL_CONFIG)?).map_err(ConvertError::from_error)?;
     let bundle = SealBundle::new((0, 0), 0, config, row(ROOT_KEY)?, row(KEYRING)?);
+
     let decrypt_error = |name: &str, reason: String| {
         ConvertError(format!("decrypting the {name} failed: {reason}"))
     };

@@ -37,8 +37,9 @@ impl ConvertSource {
         let cluster = Format0Cluster::open(paths).map_err(ConvertError::from_error)?;
         match cluster.missing_voters() {
             Some(missing) if !allow_data_loss => Err(ConvertError(format!(
-                "acknowledged writes may be missing, because these are not the directories of a majority of the voters (not given: {}). \
-                 Stop all nodes, copy their data directories to this machine, and convert once, with a -from for each. If they are \
+                "acknowledged writes may be missing, because these are not the directories of a \
+                 majority of the voters (not given: {}). Stop all nodes, copy their data \
+                 directories to this machine, and convert once, with a -from for each. If they are \
                  lost, use -allow-data-loss",
                 missing.join(", ")
             ))),
@@ -46,7 +47,7 @@ impl ConvertSource {
         }
     }
 
-    /// Where the rows come from.
+    /// The file or directory that the rows come from.
     pub(super) fn path(&self) -> &Path {
         match self {
             Self::Directories(cluster) => cluster.source().0,

@@ -1,7 +1,6 @@
 //! `<target>.partial`, the directory in which a conversion builds its result.
 //!
-//! It stays after a failure, with the PIN guard in it, so that the next run does not try a refused PIN again. The guard cannot be in the
-//! source, which is only read. Everything else that an earlier run has left is removed.
+//! It remains after a failure, with the PIN guard in it, so that the next run does not try a rejected PIN again. The guard cannot be in the source, which is only read. Everything else that an earlier run has left is removed.
 
 use std::{
     fs::{self, DirBuilder, File, TryLockError},
@@ -40,9 +39,11 @@ impl ConvertWorkspace {
             .canonicalize()
             .map_err(ConvertError::with_path(parent))?
             .join(name);
+
         let mut path = target.clone().into_os_string();
         path.push(".partial");
         let path = PathBuf::from(path);
+
         for source in sources {
             let source = source
                 .canonicalize()
@@ -55,6 +56,7 @@ impl ConvertWorkspace {
                 )));
             }
         }
+
         let workspace = Self {
             _lock: create_and_lock(&path).map_err(ConvertError::with_path(&path))?,
             path,
@@ -76,7 +78,7 @@ impl ConvertWorkspace {
         self.path.join("data")
     }
 
-    /// Path of the PIN guard. The first run starts with a copy of the `configured` one, or else of the first that `sources` have.
+    /// Returns the path of the PIN guard. The first run starts with a copy of the `configured` guard, or else of the first guard found in `sources`.
     pub(super) fn prepare_pin_guard(
         &self,
         configured: &Path,
@@ -109,7 +111,7 @@ impl ConvertWorkspace {
         Ok(())
     }
 
-    /// Removes all results.
+    /// Removes the converted snapshot and data directory, but not the PIN guard.
     fn clear(&self) -> io::Result<()> {
         let removed = [
             fs::remove_file(self.snapshot_path()),

@@ -21,15 +21,15 @@ use strongroom_core::VERSION;
 use url::{Host, Url};
 
 const IMPORT_PATH: &str = "sys/import";
-/// Of one request. Every request can be repeated.
+/// The maximum number of attempts for one request. Every request is safe to retry.
 const MAX_ATTEMPTS: u32 = 30;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// Requests of one discard, each of which deletes for some seconds.
+/// The maximum number of requests for one discard, each of which deletes data for a few seconds.
 const MAX_DISCARD_REQUESTS: usize = 10_000;
 /// The exit code after a second Ctrl-C.
 const EXIT_CODE_INTERRUPTED: i32 = 130;
 
-/// The response of the endpoints.
+/// The response of the `sys/import` endpoints.
 #[derive(Deserialize, Serialize)]
 pub(super) struct ClusterImportStatus {
     pub(super) state: String,
@@ -54,7 +54,7 @@ struct ImportStatusEnvelope {
     data: ClusterImportStatus,
 }
 
-/// The cluster that is imported into.
+/// A client for the cluster that is imported into.
 pub(super) struct ImportClient {
     api: CliClient,
     is_interrupted: Arc<AtomicBool>,
@@ -86,9 +86,12 @@ impl ImportClient {
     pub(super) fn ensure_can_import(&mut self) -> Result<(), CliError> {
         if is_cleartext_remote(self.api.address()) {
             return Err(CliError::Local(
-                "An import sends every secret to the server: use an https:// address, or a loopback address.".to_owned(),
+                "An import sends every secret to the server: use an https:// address, or a \
+                 loopback address."
+                    .to_owned(),
             ));
         }
+
         let status = self.status()?;
         let reason = if status.version != VERSION {
             format!(
@@ -99,7 +102,9 @@ impl ImportClient {
             "an import was activated on this cluster, which permanently disables importing"
                 .to_owned()
         } else if status.state == "loaded" {
-            "the cluster already holds an import, which clients may have changed; run `strongroom operator import -discard` first".to_owned()
+            "the cluster already holds an import, which clients may have changed; run `strongroom \
+             operator import -discard` first"
+                .to_owned()
         } else if status.contents.is_empty() {
             return Ok(());
         } else {
@@ -111,7 +116,7 @@ impl ImportClient {
         Err(CliError::Remote(format!("Cannot import: {reason}")))
     }
 
-    /// From now on, Ctrl-C fails the next request instead of ending the process. A second one ends it.
+    /// Makes Ctrl-C fail the next request instead of terminating the process. A second Ctrl-C terminates it.
     pub(super) fn catch_interrupt(&self) -> Result<(), CliError> {
         flag::register_conditional_shutdown(
             SIGINT,
@@ -155,7 +160,8 @@ impl ImportClient {
     }
 
     pub(super) fn finish(&mut self, id: &str, items: u64) -> Result<ClusterImportStatus, CliError> {
-        let (action, body) = (format!("finish/{id}"), json!({ "items": items }));
+        let action = format!("finish/{id}");
+        let body = json!({ "items": items });
         self.call(&action, &body, "Error finishing the import")
     }
 
@@ -169,7 +175,7 @@ impl ImportClient {
         };
         let body = json!({ "id": import_id });
         let activated = self.call("activate", &body, "Error activating the import");
-        // The retry of a request whose response was lost is refused.
+        // If the response was lost, the server rejects the retry although the import is active.
         activated.or_else(|failure| match self.status() {
             Ok(after)
                 if before.state == "loaded" && after.state == "active" && after.id == import_id =>
@@ -181,7 +187,7 @@ impl ImportClient {
     }
 
     pub(super) fn discard(&mut self) -> Result<ClusterImportStatus, CliError> {
-        // Fails at once if there is no server.
+        // Fail without retries if the server is unreachable.
         self.status()?;
         self.call_until_discarded("discard", &json!({}), "Error discarding the import")
     }
@@ -214,7 +220,8 @@ impl ImportClient {
     }
 
     fn post(&mut self, action: &str, body: &Bytes, context: &str) -> Result<Bytes, CliError> {
-        let (path, mut attempt) = (format!("{IMPORT_PATH}/{action}"), 1);
+        let path = format!("{IMPORT_PATH}/{action}");
+        let mut attempt = 1;
         loop {
             self.check_interrupt()?;
             match self.api.post_bytes(&path, body) {

@@ -1,4 +1,4 @@
-//! A conversion whose result is dropped.
+//! `operator import -dry-run`: converts a snapshot for its report, and discards the result.
 
 use std::collections::HashMap;
 
@@ -11,9 +11,10 @@ use strongroom_import::{
 
 use super::conversion_error;
 
-/// The largest Raft entry, less what encryption and the rest of a command add at most.
+/// The size of the largest Raft entry, minus the maximum overhead of encryption and the rest of a command.
 const MAX_ROW_BYTES: usize = (4 << 20) - (4 << 10);
-const TOO_LARGE_REASON: &str = "the record may exceed 4 MiB with encryption, which stops an import; delete or split it on the source";
+const TOO_LARGE_REASON: &str = "the record may exceed 4 MiB with encryption, which stops an \
+    import; delete or split it on the source";
 
 struct DryRunSink<'a, 'p> {
     /// Paths by UUID.
@@ -62,7 +63,7 @@ impl ImportSink for DryRunSink<'_, '_> {
     }
 }
 
-/// The report that an import would print, and the records that would stop it.
+/// Returns the report that an import would print, with added findings for the records that are too large to import.
 pub(super) fn convert(
     source: &SourceSnapshot,
     options: ConversionOptions,

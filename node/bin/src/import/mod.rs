@@ -1,7 +1,7 @@
 //! `operator import`: loads a Raft snapshot of Vault or OpenBao into an empty cluster.
 //!
 //! Invariants
-//! - The cluster is checked before anybody is asked for a share.
+//! - The cluster is checked before the operator is prompted for a share.
 //! - Plaintext leaves the process only over TLS or to this machine.
 
 mod cluster;
@@ -23,7 +23,8 @@ use self::{cluster::ImportClient, report::ImportOutcome};
 
 /// The exit code if something is not imported or is disabled.
 const EXIT_CODE_INCOMPLETE: u8 = 3;
-const NOT_ACTIVATED_WARNING: &str = "the import was not activated, because something is not imported or is disabled; review the report first";
+const NOT_ACTIVATED_WARNING: &str = "the import was not activated, because something is not \
+    imported or is disabled; review the report first";
 
 /// `operator import`.
 #[derive(Args)]
@@ -77,11 +78,13 @@ impl ImportCommand {
         if !self.dry_run {
             cluster.insert(ImportClient::new(cx)?).ensure_can_import()?;
         }
+
         protect_memory()?;
         let mut progress = ProgressPrinter::new(&mut *cx.err);
         let opened = unlock::open(snapshot, self.from_seal.as_deref(), &mut |read, size| {
             progress.update("Reading the snapshot", read, size);
         })?;
+
         let options = ConversionOptions {
             seal_wrap: self.seal_wrap,
             now_ms: clock::now_ms(),
@@ -94,7 +97,8 @@ impl ImportCommand {
             }
         }
         drop(progress);
-        // The report is printed even if this fails.
+
+        // The report is printed even if the activation fails.
         let activated = match &mut cluster {
             Some(_) if self.activate && !outcome.report.is_complete() => {
                 outcome.warnings.push(NOT_ACTIVATED_WARNING.to_owned());
@@ -106,6 +110,7 @@ impl ImportCommand {
             }
             Some(_) | None => Ok(()),
         };
+
         report::print(cx, &outcome)?;
         activated?;
         if outcome.report.is_complete() {
@@ -116,7 +121,7 @@ impl ImportCommand {
     }
 }
 
-/// Disables core dumps, and locks memory where there is no limit: under one, a later allocation would fail.
+/// Disables core dumps. Locks memory only if the memlock limit is unlimited, because under a limit a later allocation would fail.
 fn protect_memory() -> Result<(), CliError> {
     let may_lock = getrlimit(Resource::Memlock).current.is_none();
     let hardened = harden(may_lock).or_else(|_| harden(false));

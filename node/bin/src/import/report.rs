@@ -13,11 +13,11 @@ use strongroom_import::{
 
 use super::cluster::ClusterImportStatus;
 
-/// Subjects that the text shows for one reason in one mount.
+/// The maximum number of subjects that the text report lists for one reason in one mount.
 const MAX_LISTED_SUBJECTS: usize = 10;
 const DRY_RUN_STATE: &str = "dry-run";
 
-/// The report, and what it is about.
+/// The report of a conversion, with its source and the state of the import.
 #[derive(Serialize)]
 pub(super) struct ImportOutcome {
     #[serde(flatten)]
@@ -25,16 +25,16 @@ pub(super) struct ImportOutcome {
     pub(super) product: String,
     pub(super) product_version: String,
     pub(super) sha256: String,
-    /// Empty in a dry run.
+    /// The ID of the import; empty in a dry run.
     pub(super) id: String,
-    /// The cluster's, or `dry-run`.
+    /// The state of the import in the cluster, or `dry-run`.
     pub(super) state: String,
-    /// The server's, and why an activation was skipped.
+    /// The server's warnings, and the reason if the activation was skipped.
     pub(super) warnings: Vec<String>,
 }
 
 impl ImportOutcome {
-    /// Before the conversion.
+    /// Creates the outcome before the conversion: an empty report in the state `dry-run`.
     pub(super) fn new(source: &SourceSnapshot, sha256: String) -> Self {
         let product = match source.product {
             SourceProduct::Vault => "Vault",
@@ -75,6 +75,7 @@ pub(super) fn print_status(
     if cx.format != OutputFormat::Table {
         return response::print_structured(cx, status);
     }
+
     let source = format!("{} {}", status.product, status.product_version);
     let time = |time: &Option<String>| time.clone().unwrap_or_default();
     let rows = [
@@ -92,6 +93,7 @@ pub(super) fn print_status(
         .filter(|(_, value)| !value.is_empty())
         .map(|(name, value)| (name.to_owned(), value))
         .collect();
+
     let footer = format_footer(&status.state, &status.warnings);
     cx.print(&format!("{}{footer}", render_key_values(&rows)))
 }
@@ -149,19 +151,22 @@ fn heading(effect: FindingEffect) -> &'static str {
     }
 }
 
-/// The server's warnings, and the next step.
+/// Formats the server's warnings and the operator's next step.
 fn format_footer(state: &str, warnings: &[String]) -> String {
     let next_step = match state {
         DRY_RUN_STATE => {
             "This was a dry run. To import the snapshot, run the command without -dry-run."
         }
         "loading" => {
-            "The import is incomplete, and the cluster serves no clients. If it was interrupted, run it again, or run\n\
+            "The import is incomplete, and the cluster serves no clients. If it was interrupted, \
+             run it again, or run\n\
              `strongroom operator import -discard`."
         }
         "loaded" => {
-            "The cluster serves the imported data, but does not revoke leases or rotate credentials. After stopping the source, run\n\
-             `strongroom operator import -activate`. To end a rehearsal, run `strongroom operator import -discard`."
+            "The cluster serves the imported data, but does not revoke leases or rotate \
+             credentials. After stopping the source, run\n\
+             `strongroom operator import -activate`. To end a rehearsal, run `strongroom operator \
+             import -discard`."
         }
         "active" => "The import is active: the cluster revokes leases and rotates credentials.",
         _ => "The cluster holds no import.",
@@ -174,7 +179,7 @@ fn format_footer(state: &str, warnings: &[String]) -> String {
     lines.concat()
 }
 
-/// Names come from the source's users, and must not control the terminal.
+/// Replaces control characters: names come from the source's users, and must not control the terminal.
 fn printable(text: &str) -> String {
     text.replace(char::is_control, "\u{fffd}")
 }

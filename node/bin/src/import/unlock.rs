@@ -1,8 +1,8 @@
 //! Opens the snapshot with the source's unseal keys or its seal.
 //!
 //! Invariants
-//! - The file is verified before a key is asked for or a seal is contacted.
-//! - The seal is only asked to decrypt.
+//! - The file is verified before the operator is prompted for a key or a seal is contacted.
+//! - The seal is used only to decrypt.
 
 mod shares;
 
@@ -25,11 +25,11 @@ use zeroize::Zeroizing;
 /// A snapshot whose records can all be read.
 pub(super) struct UnlockedSnapshot {
     pub(super) source: SourceSnapshot,
-    /// Of the file, in hexadecimal.
+    /// The SHA-256 digest of the file, in hexadecimal.
     pub(super) sha256: String,
 }
 
-/// Blocks, and must not run inside an async runtime. `progress` gets the bytes read and the size of the file.
+/// Reads and decrypts the snapshot. Blocks, and must not run inside an async runtime. `progress` is called with the bytes read and the size of the file.
 pub(super) fn open(
     snapshot: &Path,
     from_seal: Option<&Path>,
@@ -52,6 +52,7 @@ fn read_and_open(
     let snapshot =
         EncryptedSourceSnapshot::read(&mut file, &mut |read| progress(read, size.max(read)))?;
     let sha256 = snapshot.sha256().to_owned();
+
     let source = match (snapshot.seal(), from_seal) {
         (SourceSeal::Shamir { threshold }, None) => {
             let key = shares::read_and_combine(threshold, &file).map_err(ImportError::WrongKey)?;
@@ -62,7 +63,8 @@ fn read_and_open(
                 .to_owned(),
         )),
         (SourceSeal::Auto(kind), None) => Err(ImportError::WrongKey(format!(
-            "the snapshot has a {kind:?} seal, and recovery keys cannot decrypt it: use -from-seal=FILE with the source's seal stanza"
+            "the snapshot has a {kind:?} seal, and recovery keys cannot decrypt it: use \
+             -from-seal=FILE with the source's seal stanza"
         ))),
         (SourceSeal::Auto(kind), Some(config)) => {
             let seal = load_source_seal(config, kind, &Environment::from_process());
@@ -79,6 +81,7 @@ fn open_with_seal(
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().build();
     let runtime = runtime.map_err(|error| ImportError::Io(error.to_string()))?;
+
     match seal {
         SealSettings::Static(keys) => {
             let keys: Vec<_> = keys.iter().map(|key| (key.id(), key.reveal())).collect();

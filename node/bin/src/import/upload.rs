@@ -19,20 +19,21 @@ use strongroom_kit::{ZeroizingVec, response};
 
 use super::{cluster::ImportClient, conversion_error, report::ImportOutcome};
 
-/// Bytes of a batch, unless one item is larger.
+/// The maximum size of a batch, unless a single item is larger.
 const MAX_BATCH_BYTES: usize = 1 << 20;
-/// Bounds the time of a request: an item may cost the server a command or an HSM call.
+/// Bounds the duration of a request: each item may cost the server a command or an HSM call.
 const MAX_BATCH_ITEMS: usize = 500;
 const MAX_QUEUED_BATCHES: usize = 2;
-/// Between two checks for Ctrl-C while no batch is ready.
+/// The time between two checks for Ctrl-C while no batch is ready.
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// As much as the main thread has, on which a dry run converts.
+/// The converter thread's stack is as large as that of the main thread, on which a dry run converts.
 const STACK_BYTES: usize = 8 << 20;
-const FAILURE_HINT: &str = "An unfinished import serves no clients. Run the command again to start over, or run \
-                             `strongroom operator import -discard`.";
-const UNAUDITED_REASON: &str = "none of the source's audit devices could be enabled, so REQUESTS ARE NOT AUDITED; enable a device before clients use the cluster";
+const FAILURE_HINT: &str = "An unfinished import serves no clients. Run the command again to \
+                            start over, or run `strongroom operator import -discard`.";
+const UNAUDITED_REASON: &str = "none of the source's audit devices could be enabled, so REQUESTS \
+    ARE NOT AUDITED; enable a device before clients use the cluster";
 
-/// A JSON array of items, which is wiped when it is dropped.
+/// A JSON array of items, which is zeroized on drop.
 struct UploadBatch {
     json: Bytes,
     items: u64,
@@ -50,7 +51,7 @@ impl UploadBatcher<'_> {
         if self.items.is_empty() {
             return Ok(());
         }
-        // It never grows, which would leave a copy behind.
+        // Allocated at its final size, because a reallocation would leave a copy of the secrets behind.
         let mut json = ZeroizingVec::new(Vec::with_capacity(self.bytes + self.items.len() + 1));
         let mut items = 0;
         for item in self.items.drain(..) {
@@ -108,7 +109,9 @@ fn convert_and_upload(
     progress: &mut ProgressPrinter<'_>,
 ) -> Result<(), CliError> {
     let id = cluster.begin(&outcome.sha256, &outcome.product, &outcome.product_version)?;
-    let (total, records_done) = (source.record_count() as u64, &AtomicUsize::new(0));
+
+    let total = source.record_count() as u64;
+    let records_done = &AtomicUsize::new(0);
     let (queue, batches) = sync_channel(MAX_QUEUED_BATCHES);
     let convert = move || -> Result<ConversionReport, ImportError> {
         let mut batcher = UploadBatcher {
@@ -121,6 +124,7 @@ fn convert_and_upload(
         batcher.flush()?;
         Ok(report)
     };
+
     let (items, report) = thread::scope(|scope| -> Result<(u64, ConversionReport), CliError> {
         let builder = thread::Builder::new().stack_size(STACK_BYTES);
         let converter = builder.spawn_scoped(scope, convert);
@@ -133,6 +137,7 @@ fn convert_and_upload(
                 total,
             );
         });
+
         // Stops the conversion if sending has failed.
         drop(batches);
         let converted = converter.join();
@@ -141,9 +146,11 @@ fn convert_and_upload(
             converted.map_err(|_| CliError::Local("The conversion has crashed.".to_owned()))?;
         Ok((items, converted.map_err(|error| conversion_error(&error))?))
     })?;
+
     let status = cluster.finish(&id, items)?;
     progress.update("Importing", total, total);
-    (outcome.id, outcome.report) = (id, report);
+    outcome.id = id;
+    outcome.report = report;
     if status.unaudited {
         outcome.report.findings.push(ImportFinding {
             effect: FindingEffect::NotImported,
@@ -153,18 +160,20 @@ fn convert_and_upload(
         });
         outcome.report.findings.sort_unstable();
     }
-    (outcome.state, outcome.warnings) = (status.state, status.warnings);
+    outcome.state = status.state;
+    outcome.warnings = status.warnings;
     Ok(())
 }
 
-/// Returns the number of items when the conversion has ended, successfully or not.
+/// Sends batches until the conversion has ended, successfully or not. Returns the number of items sent.
 fn send_all(
     cluster: &mut ImportClient,
     id: &str,
     batches: &Receiver<UploadBatch>,
     show_progress: &mut dyn FnMut(),
 ) -> Result<u64, CliError> {
-    let (mut sequence, mut items) = (0, 0);
+    let mut sequence = 0;
+    let mut items = 0;
     loop {
         match batches.recv_timeout(INTERRUPT_POLL_INTERVAL) {
             Ok(batch) => {

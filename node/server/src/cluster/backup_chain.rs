@@ -1,4 +1,4 @@
-//! An uploaded chain of a continuous backup, and the snapshot that it makes. Needs no key; everything here blocks.
+//! Verifies an uploaded chain of a continuous backup, and merges it into a snapshot. Needs no key; every function here blocks.
 
 use std::{
     collections::BTreeSet,
@@ -28,13 +28,14 @@ use super::{
     snapshot_error::{bad_snapshot, spool_error},
 };
 
-/// Bytes of changes that are sorted in memory.
-const RUN: u64 = 64 << 20;
-/// Change files that are decrypted concurrently, and the size at which no more are added.
-const BATCH_FILES: usize = 16;
-const BATCH_BYTES: usize = 16 << 20;
+/// The size of the changes that are sorted in memory before they are spilled to a file.
+const SPILL_THRESHOLD_BYTES: u64 = 64 << 20;
+/// The maximum number of change files that are decrypted concurrently.
+const MAX_BATCH_FILES: usize = 16;
+/// The size at which no more change files are added to a batch.
+const MAX_BATCH_BYTES: usize = 16 << 20;
 
-/// Where temporary files go.
+/// The directory for temporary files, and the disk reserve that they must leave free.
 #[derive(Clone)]
 pub(crate) struct Disk {
     pub(crate) dir: PathBuf,
@@ -42,36 +43,38 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    fn file(&self, bytes: u64) -> Result<File, SnapshotError> {
-        let room = strongroom_raft::free_bytes_above_reserve(&self.dir, self.reserve);
-        require_free_space(room.map_err(spool_error)?, bytes)?;
+    /// Creates an unlinked file, if `bytes` fit above the reserve.
+    fn create_file(&self, bytes: u64) -> Result<File, SnapshotError> {
+        let free_bytes = strongroom_raft::free_bytes_above_reserve(&self.dir, self.reserve);
+        require_free_space(free_bytes.map_err(spool_error)?, bytes)?;
         create_unlinked_file(&self.dir).map_err(spool_error)
     }
 }
 
-pub(crate) fn refused(what: &str, why: impl std::fmt::Display) -> SnapshotError {
-    bad_snapshot(format!("{what}: {why}; nothing was changed"))
+/// The error that rejects a backup because of `subject`, such as one of its files.
+pub(crate) fn refused(subject: &str, reason: impl std::fmt::Display) -> SnapshotError {
+    bad_snapshot(format!("{subject}: {reason}; nothing was changed"))
 }
 
-fn read_error(what: &str, error: io::Error) -> SnapshotError {
+fn read_error(subject: &str, error: io::Error) -> SnapshotError {
     if error.kind() == io::ErrorKind::InvalidData {
-        return refused(what, error);
+        return refused(subject, error);
     }
     spool_error(error)
 }
 
-/// Names a change file in errors. `at` starts at 1.
-pub(crate) fn position(at: u64, header: &Header) -> String {
-    let (after, through) = (header.after, header.through);
-    format!("change file {at} (after index {after}, through {through})")
+/// Names a change file in errors. `number` starts at 1.
+pub(crate) fn position(number: u64, header: &Header) -> String {
+    let Header { after, through, .. } = header;
+    format!("change file {number} (after index {after}, through {through})")
 }
 
-/// Reads change file `at`, and returns its bytes too.
-fn next_file(
+/// Reads the next change file, and returns its bytes too. `number` is for errors.
+fn read_change_file(
     reader: &mut Reader<BufReader<File>>,
-    at: u64,
+    number: u64,
 ) -> Result<(ChangeFile, Bytes), SnapshotError> {
-    let failed = |error| read_error(&format!("change file {at}"), error);
+    let failed = |error| read_error(&format!("change file {number}"), error);
     let mut bytes = Vec::new();
     let read = reader.file(MAX_FILE as u64, |piece| bytes.write_all(piece));
     read.map_err(failed)?;
@@ -79,7 +82,8 @@ fn next_file(
     Ok((ChangeFile::parse(&bytes).map_err(failed)?, bytes))
 }
 
-fn start(upload: &File) -> Result<Reader<BufReader<File>>, SnapshotError> {
+/// Returns a reader at the beginning of the upload.
+fn open_upload(upload: &File) -> Result<Reader<BufReader<File>>, SnapshotError> {
     let mut file = upload.try_clone().map_err(spool_error)?;
     file.rewind().map_err(spool_error)?;
     Reader::new(BufReader::new(file)).map_err(|error| read_error("the backup", error))
@@ -98,21 +102,21 @@ fn read_base(
     copied.map_err(|error| read_error("the base snapshot", error))?;
     match RestoreCandidate::verify(file) {
         Ok(base) => Ok((base, hex::encode(hash.finalize()))),
-        Err(SnapshotError::BadSnapshot(why)) => Err(refused("the base snapshot", why)),
+        Err(SnapshotError::BadSnapshot(reason)) => Err(refused("the base snapshot", reason)),
         Err(error) => Err(error),
     }
 }
 
-/// A verified base whose change files link up. They are not authenticated yet.
+/// A verified base, and change files that continue it without gaps. They are not authenticated yet.
 pub(crate) struct Chain {
     pub(crate) base: RestoreCandidate,
-    /// The newest seal configuration. Keys stay on record, so it lists those of all files.
+    /// The newest seal configuration. Old keys stay listed, so it has the keys of all files.
     pub(crate) seal: SealConfig,
     /// How the change files are wrapped.
     pub(crate) wrappings: BTreeSet<Wrapping>,
     reader: Reader<BufReader<File>>,
-    /// Files that [`Chain::next_batch`] has returned.
-    read: u64,
+    /// The number of files that [`Chain::next_batch`] has returned.
+    files_read: u64,
     disk: Disk,
     overlay: Overlay,
     /// The point that the overlay has reached.
@@ -121,21 +125,24 @@ pub(crate) struct Chain {
     term: u64,
     puts: u64,
     /// Whether a change after the requested point was seen.
-    is_cut: bool,
+    is_past_target: bool,
 }
 
 impl Chain {
+    /// Verifies the base, the links between the change files, and that the chain covers the requested point.
     pub(crate) fn verify(upload: &File, disk: Disk) -> Result<Self, SnapshotError> {
-        let mut reader = start(upload)?;
+        let mut reader = open_upload(upload)?;
         let size = upload.metadata().map_err(spool_error)?.len();
-        let (base, mut previous) = read_base(&mut reader, disk.file(size)?)?;
+        let (base, mut previous_sha256) = read_base(&mut reader, disk.create_file(size)?)?;
         let meta = &base.verified.meta;
         let cluster = meta.strongroom.cluster_id.replace('-', "");
-        let (mut last, mut wrappings) = (None::<Header>, BTreeSet::new());
-        for at in 1..=reader.change_files {
-            let (file, bytes) = next_file(&mut reader, at)?;
+
+        let mut last: Option<Header> = None;
+        let mut wrappings = BTreeSet::new();
+        for number in 1..=reader.change_files {
+            let (file, bytes) = read_change_file(&mut reader, number)?;
             let header = &file.header;
-            let refuse = |why: &str| refused(&position(at, header), why);
+            let refuse = |reason: &str| refused(&position(number, header), reason);
             let end = last.as_ref().map_or(meta.index, |last| last.through);
             if header.cluster != cluster {
                 return Err(refuse("it belongs to another cluster than the base"));
@@ -151,14 +158,15 @@ impl Chain {
                     "there is a gap or an overlap, since the file before it ends at index {end}"
                 )));
             }
-            if header.previous != previous {
+            if header.previous != previous_sha256 {
                 return Err(refuse(
                     "the file before it is damaged or belongs to another chain (SHA-256 mismatch)",
                 ));
             }
+
             let wrapping = Wrapping::from_stored(file.sealed());
             wrappings.insert(wrapping.ok_or_else(|| refuse("it is damaged"))?);
-            previous = sha256(&bytes);
+            previous_sha256 = sha256(&bytes);
             last = Some(file.header);
         }
         let until = reader.until;
@@ -172,24 +180,28 @@ impl Chain {
         let end = last.as_ref().map_or(meta.index, |last| last.through);
         match until {
             Until::Index(index) if !(meta.index..=end).contains(&index) => {
-                let why = format!("the backup covers indexes {} to {end}", meta.index);
-                return Err(refused(&format!("index {index} cannot be restored"), why));
+                let reason = format!("the backup covers indexes {} to {end}", meta.index);
+                return Err(refused(
+                    &format!("index {index} cannot be restored"),
+                    reason,
+                ));
             }
             Until::TimeMs(ms) if ms < time_ms => {
-                let why = format!("the base was taken at {}", clock::rfc3339(time_ms));
-                let what = format!("{} cannot be restored", clock::rfc3339(ms));
-                return Err(refused(&what, why));
+                let reason = format!("the base was taken at {}", clock::rfc3339(time_ms));
+                let subject = format!("{} cannot be restored", clock::rfc3339(ms));
+                return Err(refused(&subject, reason));
             }
             Until::End | Until::Index(_) | Until::TimeMs(_) => {}
         }
 
-        let mut reader = start(upload)?;
+        // Start over and skip the base, so that `next_batch` reads the change files.
+        let mut reader = open_upload(upload)?;
         reader.file(u64::MAX, |_| Ok(())).map_err(spool_error)?;
         Ok(Self {
             seal: last.map_or_else(|| base.bundle.config.clone(), |last| last.seal),
             wrappings,
             reader,
-            read: 0,
+            files_read: 0,
             disk,
             overlay: Overlay::default(),
             point: RestoredPointInTime {
@@ -199,22 +211,23 @@ impl Chain {
             time_ms,
             term: meta.term,
             puts: meta.strongroom.puts,
-            is_cut: false,
+            is_past_target: false,
             base,
         })
     }
 
-    /// The next change files with their positions; empty at the end.
+    /// Returns the next change files with their numbers, or an empty list at the end.
     pub(crate) fn next_batch(&mut self) -> Result<Vec<(u64, ChangeFile)>, SnapshotError> {
-        let (mut batch, mut size) = (Vec::new(), 0);
-        while self.read < self.reader.change_files
-            && batch.len() < BATCH_FILES
-            && size < BATCH_BYTES
+        let mut batch = Vec::new();
+        let mut size = 0;
+        while self.files_read < self.reader.change_files
+            && batch.len() < MAX_BATCH_FILES
+            && size < MAX_BATCH_BYTES
         {
-            self.read += 1;
-            let (file, bytes) = next_file(&mut self.reader, self.read)?;
+            self.files_read += 1;
+            let (file, bytes) = read_change_file(&mut self.reader, self.files_read)?;
             size += bytes.len();
-            batch.push((self.read, file));
+            batch.push((self.files_read, file));
         }
         Ok(batch)
     }
@@ -225,42 +238,48 @@ impl Chain {
         header: &Header,
         changes: &[AppliedChange],
     ) -> Result<(), SnapshotError> {
-        // Counting too many uses of the barrier key is safe, and the later ones did happen.
+        // Overcounting uses of the barrier key is safe, and those after the requested point did happen.
         self.puts = self.puts.max(header.put_count);
-        let (until, before) = (self.reader.until, self.point.index);
+
+        let until = self.reader.until;
+        let index_before = self.point.index;
         for change in changes {
-            if !self.is_cut
+            if !self.is_past_target
                 && matches!(until, Until::TimeMs(ms) if change.time_ms > ms)
                 && is_ahead(change.time_ms, clock::now_ms())
             {
-                let what = format!(
+                let subject = format!(
                     "the change at index {} is dated in the future",
                     change.index
                 );
-                let why = "a clock was wrong, so it may precede the requested time; restore to a log index instead";
-                return Err(refused(&what, why));
+                let reason = "a clock was wrong, so it may precede the requested time; restore to \
+                              a log index instead";
+                return Err(refused(&subject, reason));
             }
-            self.is_cut |= match until {
+            self.is_past_target |= match until {
                 Until::End => false,
                 Until::Index(index) => change.index > index,
                 Until::TimeMs(ms) => change.time_ms > ms,
             };
-            if self.is_cut {
+            if self.is_past_target {
                 break;
             }
+
             self.overlay.add(change);
             self.point.changes += 1;
-            (self.point.index, self.time_ms) = (change.index, change.time_ms);
-            if self.overlay.pending_bytes() >= RUN {
+            self.point.index = change.index;
+            self.time_ms = change.time_ms;
+            if self.overlay.pending_bytes() >= SPILL_THRESHOLD_BYTES {
                 self.spill()?;
             }
         }
+
         if let Until::Index(index) = until {
             self.point.index = index.min(header.through);
-        } else if !self.is_cut {
+        } else if !self.is_past_target {
             self.point.index = header.through;
         }
-        if self.point.index > before {
+        if self.point.index > index_before {
             self.point.files += 1;
             self.term = header.term;
         }
@@ -268,18 +287,22 @@ impl Chain {
     }
 
     fn spill(&mut self) -> Result<(), SnapshotError> {
-        let file = self.disk.file(self.overlay.pending_bytes())?;
+        let file = self.disk.create_file(self.overlay.pending_bytes())?;
         self.overlay.spill(file).map_err(spool_error)
     }
 
-    /// The snapshot as of the point reached. The caller has authenticated the base and all files, or the restore is forced.
+    /// Writes the snapshot as of the point reached. The caller has authenticated the base and all files, or the restore is forced.
     pub(crate) fn into_candidate(mut self) -> Result<RestoreCandidate, SnapshotError> {
         self.spill()?;
         let until = self.reader.until;
         // Frees the upload's disk space.
         drop(self.reader);
-        let (overlay, base) = (&self.overlay, &self.base.file);
-        let (mut length, mut rows) = (Length::empty(), 0);
+
+        // The metadata needs the size and number of the rows, so a first pass counts them.
+        let overlay = &self.overlay;
+        let base = &self.base.file;
+        let mut length = Length::empty();
+        let mut rows = 0;
         let counted = merge(overlay, base, &mut |key, _, value| {
             length.add(key, value);
             rows += 1;
@@ -291,12 +314,16 @@ impl Chain {
         point.time = clock::rfc3339(self.time_ms);
         let mut meta = self.base.verified.meta.clone();
         meta.id = format!("{}-{}-{}", self.term, point.index, self.time_ms);
-        (meta.index, meta.term, meta.size) = (point.index, self.term, length.0);
-        (meta.strongroom.rows, meta.strongroom.puts) = (rows, self.puts);
+        meta.index = point.index;
+        meta.term = self.term;
+        meta.size = length.0;
+        meta.strongroom.rows = rows;
+        meta.strongroom.puts = self.puts;
         meta.strongroom.created.clone_from(&point.time);
-        // The base's. Only a check of the sealed checksums reads them, and this file has none.
+        // These are the base's keys. Only the check of the sealed checksums reads them, and this file has no sealed checksums.
         meta.strongroom.seal_keys.clear();
-        let out = BufWriter::new(self.disk.file(length.0)?);
+
+        let out = BufWriter::new(self.disk.create_file(length.0)?);
         let written = archive::write(
             out,
             &meta,
@@ -304,15 +331,20 @@ impl Chain {
             |_| Ok(Vec::new()),
         );
         let file = written.and_then(|out| out.into_inner().map_err(io::IntoInnerError::into_error));
+
         let mut candidate = match RestoreCandidate::verify(file.map_err(spool_error)?) {
-            Err(SnapshotError::BadSnapshot(why)) => {
-                return Err(refused(&format!("the data at index {}", point.index), why));
+            Err(SnapshotError::BadSnapshot(reason)) => {
+                return Err(refused(
+                    &format!("the data at index {}", point.index),
+                    reason,
+                ));
             }
             verified => verified?,
         };
-        if !self.is_cut && matches!(until, Until::TimeMs(ms) if ms > self.time_ms) {
+        if !self.is_past_target && matches!(until, Until::TimeMs(ms) if ms > self.time_ms) {
             candidate.warnings.push(format!(
-                "the backup ends before the requested time, at index {} ({}): either the cluster was idle, or later changes are missing",
+                "the backup ends before the requested time, at index {} ({}): either the cluster \
+                 was idle, or later changes are missing",
                 point.index, point.time
             ));
         }
@@ -321,10 +353,11 @@ impl Chain {
     }
 }
 
+/// Calls `put` for each row of `base` with the changes of `overlay` applied.
 fn merge(overlay: &Overlay, mut base: &File, put: &mut archive::PutRow<'_>) -> io::Result<()> {
     base.rewind()?;
     overlay.apply(
-        |each| match archive::read(base, |_, row| each(row)) {
+        |visit| match archive::read(base, |_, row| visit(row)) {
             Ok(_) => Ok(()),
             Err(archive::ArchiveError::Caller(error)) => Err(error),
             Err(error) => Err(io::Error::other(error)),

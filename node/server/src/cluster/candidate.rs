@@ -1,4 +1,4 @@
-//! An uploaded snapshot before it is restored: spooled to disk, verified, its keys opened.
+//! Prepares an uploaded snapshot for a restore: spools it to disk, verifies it, and decrypts its keys.
 
 use std::{
     collections::HashMap,
@@ -34,14 +34,14 @@ use tokio::io::AsyncWriteExt as _;
 use super::snapshot_error::{archive_error, bad_snapshot, spool_error, unavailable};
 use crate::keys::bundle::{KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY, SealBundle};
 
-/// Longest time an upload may stand still.
+/// An upload fails if no data arrives for this long.
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of an upload between two checks of the free disk space.
 const SPACE_CHECK_INTERVAL_BYTES: u64 = 4 << 20;
 
-/// A verified snapshot and what is needed of it before its rows.
+/// A verified snapshot, with the keys and metadata that a restore needs before it stages the rows.
 pub struct RestoreCandidate {
-    /// Has no name any more: it goes with the process.
+    /// The snapshot. A spooled upload is unlinked, so it disappears when the process exits.
     pub file: File,
     pub verified: Whole,
     pub(super) core_rows: HashMap<&'static str, Bytes>,
@@ -49,16 +49,17 @@ pub struct RestoreCandidate {
     pub(crate) required_keys: SnapshotNeeds,
     /// Set if it was merged from a backup chain.
     pub(crate) point_in_time: Option<RestoredPointInTime>,
-    /// For the report.
+    /// Warnings for the report of the restore.
     pub warnings: Vec<String>,
 }
 
-/// Spools an upload in the data directory.
+/// Spools an upload to the data directory. After a failure, the rest of the body is drained.
 pub(crate) async fn receive_upload(
     mut upload: BodyStream,
     storage: &RaftStorageConfig,
 ) -> Result<File, SnapshotError> {
-    let (dir, reserve) = (storage.path.clone(), storage.disk_reserve_bytes);
+    let dir = storage.path.clone();
+    let reserve = storage.disk_reserve_bytes;
     let free_space = move || strongroom_raft::free_bytes_above_reserve(&dir, reserve);
     let spooled = spool_to_disk(&mut upload, &storage.path, free_space).await;
     if spooled.is_err() {
@@ -68,6 +69,7 @@ pub(crate) async fn receive_upload(
 }
 
 impl RestoreCandidate {
+    /// Verifies the checksums of `file`, and collects its core rows and the keys that it needs. Blocks.
     pub fn verify(mut file: File) -> Result<Self, SnapshotError> {
         file.rewind().map_err(spool_error)?;
         let core_names: HashMap<Vec<u8>, &'static str> =
@@ -86,6 +88,7 @@ impl RestoreCandidate {
             Ok(())
         })
         .map_err(archive_error)?;
+
         let core_row = |name: &'static str| {
             core_rows
                 .get(name)
@@ -105,36 +108,37 @@ impl RestoreCandidate {
         })
     }
 
-    /// Each way in which its rows are wrapped.
+    /// Returns each way in which the snapshot's rows are wrapped.
     pub(crate) fn wrappings(&self) -> Vec<Wrapping> {
         self.required_keys.needs.wrappings()
     }
 
-    /// How its root key, recovery key and keyring are wrapped.
+    /// Returns how the snapshot's root key, recovery key and keyring are wrapped.
     pub(crate) fn core_wrappings(&self) -> Vec<Wrapping> {
         let rows = self.core_rows.values();
         rows.filter_map(|stored| Wrapping::from_stored(stored))
             .collect()
     }
 
-    /// Its wrapped keys with another keyring.
+    /// Returns the snapshot's seal bundle with its keyring replaced by `keyring`.
     pub(crate) fn bundle_with_keyring(&self, keyring: &[u8]) -> SealBundle {
         let root_key = self.core_rows.get(ROOT_KEY).cloned().unwrap_or_default();
         SealBundle::new((0, 0), 0, self.bundle.config.clone(), &root_key, keyring)
     }
 
-    /// Refuses a snapshot of format 0, which only its keys reveal.
+    /// Rejects a snapshot of format 0, which can be recognized only with its keys.
     pub async fn check_format(&self, hsm: &Hsm) -> Result<(), SnapshotError> {
         let keyring = self.bundle.open(hsm).await.map_err(keyring_error)?;
         super::format0::reject_format0(&self.file, &self.verified.meta, keyring).await
     }
 
-    /// Whether the HSM, with the keys it is known to have now, opens the sealed checksums and they are the right ones.
+    /// Checks that the HSM, with its current keys, decrypts the sealed checksums, and that they match the snapshot.
     pub async fn check_seal(&self, hsm: &Hsm) -> Result<(), SnapshotError> {
         if self.point_in_time.is_some() {
-            // This node has made it, of files that passed this check and their own.
+            // This node merged it from a base that passed this check, and from authenticated change files.
             return Ok(());
         }
+
         match hsm.unwrap_core(SUMS_PATH, &self.verified.sealed).await {
             Ok(sums) if *sums.as_ref() == *self.verified.sums => Ok(()),
             Ok(_) | Err(HsmError::Rejected | HsmError::KeyUnknown { .. }) => {
@@ -156,7 +160,7 @@ impl RestoreCandidate {
         }
     }
 
-    /// The snapshot's keyring with the CA in `own`, for the restored state.
+    /// Returns the wrapped keyring for the restored state: the snapshot's keyring with the CA of `cluster_keyring`.
     pub(crate) async fn wrap_keyring(
         &self,
         hsm: &Hsm,
@@ -169,13 +173,14 @@ impl RestoreCandidate {
             .map_err(keyring_error)?;
         let mut merged = keyring.with_ca_of(cluster_keyring);
         if self.bundle.config.level() < strongroom_kit::Feature::Replication.level() {
-            // At most a key for an activation that has not happened.
+            // At this level, the keyring can hold at most a key for an activation of replication that has not happened.
             merged.set_replication(zeroize::Zeroizing::default());
         }
+
         let encrypted = merged
             .encrypt(&root_key)
             .map_err(|error| unavailable(format_chain(&error)))?;
-        // A backup is needed most when a seal is lost. The leader adds what is missing when it can.
+        // A backup is needed most when a seal is lost, so any seal will do. The leader adds the missing wrappings when it can.
         hsm.wrap_core_by_any(KEYRING, &encrypted)
             .await
             .map_err(|error| keyring_error(error.into()))
@@ -207,26 +212,28 @@ fn keyring_error(error: OpenKeyringError) -> SnapshotError {
         return unavailable(reason);
     }
     bad_snapshot(format!(
-        "the snapshot's keys cannot be opened with this HSM, so its data would be unreadable; nothing was changed: {reason}"
+        "the snapshot's keys cannot be opened with this HSM, so its data would be unreadable; \
+         nothing was changed: {reason}"
     ))
 }
 
-/// Writes an upload to a file that has no name, so that nothing is left of it whatever happens. `room`: bytes that may
-/// still be written.
+/// Writes an upload to an unlinked file, so that nothing remains of it even after a crash. `free_space` returns the number of bytes that may still be written.
 async fn spool_to_disk(
     upload: &mut BodyStream,
     dir: &Path,
     free_space: impl Fn() -> io::Result<u64> + Clone + Send + 'static,
 ) -> Result<File, SnapshotError> {
-    // What its sender says of its length, or nothing.
+    // The length that the client declared, or 0.
     let declared_len = upload.size_hint().lower();
     check_free_space(
         free_space.clone(),
         declared_len.max(SPACE_CHECK_INTERVAL_BYTES),
     )
     .await?;
+
     let file = create_unlinked_file(dir).map_err(spool_error)?;
-    let (mut written, mut checked_at) = (0, 0);
+    let mut written = 0;
+    let mut checked_at = 0;
     let mut out = tokio::fs::File::from_std(file.try_clone().map_err(spool_error)?);
     loop {
         let frame = match tokio::time::timeout(UPLOAD_IDLE_TIMEOUT, upload.frame()).await {
@@ -244,7 +251,8 @@ async fn spool_to_disk(
                 )));
             }
         };
-        // Trailers mean nothing here.
+
+        // Trailers are ignored.
         if let Ok(data) = frame.into_data() {
             out.write_all(&data).await.map_err(spool_error)?;
             written += data.len() as u64;
@@ -255,16 +263,17 @@ async fn spool_to_disk(
             checked_at = written;
         }
     }
+
     out.flush().await.map_err(spool_error)?;
     Ok(file)
 }
 
-/// Refuses when fewer than `wanted` bytes may be written.
+/// Fails if fewer than `required_bytes` may be written.
 async fn check_free_space(
     free_space: impl Fn() -> io::Result<u64> + Send + 'static,
     required_bytes: u64,
 ) -> Result<(), SnapshotError> {
-    // A disk that hangs must not hold an async thread.
+    // A hanging disk must not block an async thread.
     let free_bytes = tokio::task::spawn_blocking(free_space)
         .await
         .map_err(|error| unavailable(error.to_string()))?
@@ -284,19 +293,20 @@ pub(super) fn require_free_space(
         "rejected a restore: free space in the data directory would fall below the reserve"
     );
     Err(SnapshotError::NoRoom(format!(
-        "not enough disk space for the snapshot on the leader, which stores it in its data directory for verification: only {} MiB are \
-         free above the reserve (`disk_reserve`); nothing was changed",
+        "not enough disk space for the snapshot on the leader, which stores it in its data \
+         directory for verification: only {} MiB are free above the reserve (`disk_reserve`); \
+         nothing was changed",
         free_bytes >> 20
     )))
 }
 
 pub(super) fn create_unlinked_file(dir: &Path) -> io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt as _;
-    // A restore and a verification may begin at once.
+    // A restore and a verification may start at the same time, and use the same file name.
     static FILE_NAME_LOCK: std::sync::Mutex<()> = std::sync::Mutex::new(());
     let _guard = FILE_NAME_LOCK.lock();
     let path = dir.join("restore.upload");
-    // One that a process left between these two lines.
+    // Remove a file that an earlier process left between creating and unlinking it.
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

@@ -1,4 +1,4 @@
-//! Recognizes a snapshot file of format 0. Its layout and metadata are those of format 1, so only its encrypted names tell.
+//! Recognizes a snapshot file of format 0. Its layout and metadata are those of format 1, so only its encrypted names distinguish it.
 
 use std::{
     fs::File,
@@ -13,7 +13,7 @@ use strongroom_seal::{barrier::Barrier, keyring::Keyring};
 use super::snapshot_error::{archive_error, bad_snapshot, spool_error, unavailable};
 use crate::keys::adapters::BarrierPort;
 
-/// The version that all builds of format 0 report, and the first of format 1 too.
+/// The version that all builds of format 0 report, as do the first builds of format 1.
 const FORMAT0_SOFTWARE_VERSION: &str = "0.1.0";
 
 /// Whether the snapshot in `file` has format 0. `barrier` has its keys. Blocks.
@@ -38,20 +38,22 @@ pub fn is_format0(
     Ok(!is_format1)
 }
 
-/// Refuses to restore a snapshot of format 0, whose root token would not work. `keyring` is the snapshot's.
+/// Rejects a snapshot of format 0, whose root token would not work after a restore. `keyring` is the snapshot's.
 pub(crate) async fn reject_format0(
     file: &File,
     meta: &Meta,
     keyring: Keyring,
 ) -> Result<(), SnapshotError> {
-    let (file, meta) = (file.try_clone().map_err(spool_error)?, meta.clone());
+    let file = file.try_clone().map_err(spool_error)?;
+    let meta = meta.clone();
     let barrier = BarrierPort::new(Barrier::new(keyring), Arc::default());
     let has_format0 = tokio::task::spawn_blocking(move || is_format0(&file, &meta, &barrier)).await;
     let has_format0 = has_format0.map_err(|error| unavailable(error.to_string()))?;
     if has_format0.map_err(archive_error)? {
         return Err(bad_snapshot(
-            "the snapshot has format 0, which this version must convert first; nothing was changed. Run `strongroom operator convert \
-             -config=CONFIG -from=SNAPSHOT -to=NEW-SNAPSHOT`, and restore the new file",
+            "the snapshot has format 0, which this version must convert first; nothing was \
+             changed. Run `strongroom operator convert -config=CONFIG -from=SNAPSHOT \
+             -to=NEW-SNAPSHOT`, and restore the new file",
         ));
     }
     Ok(())

@@ -1,12 +1,10 @@
-//! Initialization: from an empty data directory to a cluster of one whose keys exist.
+//! Initialization: turns an empty data directory into a single-node cluster with its keys.
 //!
-//! Steps, each safe to be cut off at: (1) identity on disk, (2) Raft bootstrapped as a single voter without a
-//! network, (3) the intent to use an HSM key committed, (4) the key generated or adopted and proven by a canary,
-//! (5) *one* command that commits seal configuration, wrapped keys and first entries together.
+//! Steps, each of which is safe to interrupt: (1) the identity is written to disk, (2) Raft is bootstrapped as a single voter without a network, (3) the intent to use an HSM key is committed, (4) the key is generated or adopted, and proven by a canary, (5) *one* command commits the seal configuration, the wrapped keys and the first entries together.
 //!
 //! Invariants
-//! - Before step 5 the node is not initialized, and a later init goes on from the recorded intent: no second HSM key.
-//! - Step 5 is not taken when the client no longer waits for its result: recovery shares and root token are given out once.
+//! - Before step 5 the node is not initialized, and a later init continues from the recorded intent, so no second HSM key is generated.
+//! - Step 5 is skipped if the client no longer waits for the response, because the recovery shares and the root token are returned only once.
 //!
 //! Source: `docs/hsm/setup.md`, "Key generation".
 
@@ -49,20 +47,20 @@ use crate::{
 const RAFT_STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an init waits for the HSM's entropy.
 const ENTROPY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The Raft id of a cluster's first node.
+/// The Raft ID of a cluster's first node.
 pub(super) const FIRST_RAFT_ID: u64 = 1;
 
-/// Shares and threshold, checked.
+/// The validated parameters of an init request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InitParameters {
     shares: u8,
     threshold: u8,
-    /// The same of the break-glass key, if there is to be one.
+    /// The shares and threshold of the break-glass key, if one was requested.
     break_glass: Option<ShareConfig>,
     feature_level: u32,
 }
 
-/// Checks what the API could not: the numbers of shares of the recovery key, or, `by_hand`, of the unseal key.
+/// Validates what the API layer could not: the shares and threshold of the recovery key or, with `is_manual_unseal`, of the unseal key.
 pub(crate) fn validate_request(
     request: &InitRequest,
     is_manual_unseal: bool,
@@ -73,12 +71,14 @@ pub(crate) fn validate_request(
     } else {
         (request.recovery_shares, request.recovery_threshold)
     };
-    let (shares, threshold) = (shares.unwrap_or(0), threshold.unwrap_or(0));
+    let shares = shares.unwrap_or(0);
+    let threshold = threshold.unwrap_or(0);
     let (Ok(shares), Ok(threshold)) = (u8::try_from(shares), u8::try_from(threshold)) else {
         return Err(bad_request(
             "recovery_shares and recovery_threshold must be at most 255",
         ));
     };
+
     let break_glass = request.break_glass().map_err(InitError::BadRequest)?;
     let break_glass =
         break_glass.map(|ShamirConfig { shares, threshold }| ShareConfig { shares, threshold });
@@ -88,6 +88,7 @@ pub(crate) fn validate_request(
             "feature_level must be {MIN_LEVEL} to {MAX_LEVEL}"
         )));
     }
+
     let params = InitParameters {
         shares,
         threshold,
@@ -95,21 +96,21 @@ pub(crate) fn validate_request(
         feature_level,
     };
     match (shares, threshold) {
-        // Asked for, not forgotten: they can be made later.
+        // Zero shares were requested explicitly, not omitted. They can be generated later.
         (0, 0) if request.recovery_shares.is_some() => Ok(params),
         (0, _) => Err(bad_request("recovery_shares must be at least 1")),
         (_, 0) => Err(bad_request("recovery_threshold must be at least 1")),
-        (s, t) if t > s => Err(bad_request(
+        _ if threshold > shares => Err(bad_request(
             "recovery_threshold must not be greater than recovery_shares",
         )),
-        (s, 1) if s > 1 => Err(bad_request(
+        (_, 1) if shares > 1 => Err(bad_request(
             "recovery_threshold must be greater than one for multiple recovery shares",
         )),
         _ => Ok(params),
     }
 }
 
-/// With entropy augmentation no key of a new cluster is made without it, and the first one is made before the HSM is asked anything.
+/// With entropy augmentation, waits for the HSM's entropy. Every key of a new cluster needs it, and the first key is generated before any other call to the HSM.
 pub(crate) async fn await_entropy(config: &ServerConfig, hsm: &Hsm) -> Result<(), InitError> {
     if !config.augments_entropy {
         return Ok(());
@@ -129,20 +130,22 @@ pub struct BootstrapNode {
     pub identity: RaftIdentity,
 }
 
-/// Opens (or makes) the single-node Raft that an init works in. It has no network.
+/// Opens or creates the single-node Raft that an init works in (steps 1 and 2). It has no network.
 pub async fn bootstrap(config: &ServerConfig, dir: &Path) -> Result<BootstrapNode, InitError> {
     let failed = |error: &dyn std::error::Error| InitError::Failed(format_chain(error));
     let identity = match RaftIdentity::load(dir).map_err(|e| failed(&e))? {
         Some(identity) => identity,
         None => {
-            // What an interrupted join has left.
+            // Remove the remains of an interrupted join.
             if !strongroom_raft::remove_unused_log(dir).map_err(|e| failed(&e))? {
                 return Err(InitError::Failed(
-                    "the data directory contains data but no node.json; restore that file, or start with an empty directory"
+                    "the data directory contains data but no node.json; restore that file, or \
+                     start with an empty directory"
                         .to_owned(),
                 ));
             }
             SealBundle::remove(dir).map_err(|e| failed(&e))?;
+
             let mut cluster_id = [0; 16];
             getrandom::fill(&mut cluster_id).map_err(|e| failed(&e))?;
             let identity = RaftIdentity {
@@ -155,6 +158,7 @@ pub async fn bootstrap(config: &ServerConfig, dir: &Path) -> Result<BootstrapNod
             identity
         }
     };
+
     let stores = open_stores(dir, &identity).await.map_err(|e| failed(&e))?;
     start_single_node(config, identity, stores).await
 }
@@ -194,13 +198,13 @@ impl BootstrapNode {
                 ));
             }
             let poll_interval = remaining.min(Duration::from_millis(100));
-            // A time-out only means: look again.
+            // After a timeout, the loop polls the status again.
             let _ = tokio::time::timeout(poll_interval, changes.changed()).await;
         }
         Ok(())
     }
 
-    /// The bundle, if an earlier init was cut off after its last step.
+    /// Returns the bundle in the state. It exists after step 5, also if that init was interrupted afterwards.
     pub(crate) fn committed_bundle(&self) -> Result<Option<SealBundle>, bundle::BundleError> {
         SealBundle::from_state(&self.raft.state())
     }
@@ -210,7 +214,7 @@ impl BootstrapNode {
         self.raft.shutdown().await;
     }
 
-    /// Instead of steps 3 to 5: takes keys and data from a snapshot, with a CA of this new cluster.
+    /// Replaces steps 3 to 5: takes the keys and data from a snapshot, and generates a CA for this new cluster.
     pub async fn restore(
         &self,
         hsm: &Hsm,
@@ -224,13 +228,15 @@ impl BootstrapNode {
             Ok(Some(_)) => return Err(failed("the node is already initialized".to_owned())),
             Err(error) => return Err(failed(format_chain(&error))),
         }
+
         let ca = cluster_tls::generate_ca(&self.identity.cluster_id)
             .map_err(|error| failed(format_chain(&error)))?;
-        // Only its CA is of use.
+        // Only the CA of this keyring is used.
         let new_keyring = Keyring::generate(clock::now_ms(), &ca.certificate, &ca.key)
             .map_err(|error| failed(format_chain(&error)))?;
         let keyring = candidate.wrap_keyring(hsm, &new_keyring).await?;
         staging::stage_and_commit(&self.raft, id, candidate, &keyring).await?;
+
         match self.committed_bundle() {
             Ok(Some(bundle)) => Ok(bundle),
             Ok(None) => Err(failed("the seal data is missing from storage".to_owned())),
@@ -238,8 +244,7 @@ impl BootstrapNode {
         }
     }
 
-    /// Steps 3 to 5. `root_token` is what the root token must be, if that matters; `wanted` says whether somebody still waits for
-    /// the result.
+    /// Runs steps 3 to 5. `root_token` is a fixed value for the root token; without it, one is generated. Nothing is initialized unless `is_client_waiting` returns `true` just before the commit.
     pub(crate) async fn initialize(
         &self,
         hsm: &Hsm,
@@ -264,6 +269,7 @@ impl BootstrapNode {
             Some(sharing) => add_break_glass(hsm, &seal_config, sharing).await?,
             None => (seal_config, Vec::new()),
         };
+
         let new_keys = InitialKeys::generate(self.identity.cluster_id, hsm, &recovery_key).await?;
         let (mut batch, root_token) = self
             .initial_entries(hsm, new_keys.keyring, root_token)
@@ -273,6 +279,7 @@ impl BootstrapNode {
             _ => shares::split(&recovery_key, params.shares, params.threshold)
                 .map_err(|error| InitError::Failed(format_chain(&error)))?,
         };
+
         let config_json = seal_config
             .to_json()
             .map_err(|error| InitError::Failed(format_chain(&error)))?;
@@ -289,6 +296,7 @@ impl BootstrapNode {
             batch.puts.push((core_key(name), Bytes::from(value)));
         }
         batch.deletes.push(core_key(bundle::SEAL_INTENT));
+
         if !is_client_waiting() {
             return Err(InitError::Failed(
                 "the client disconnected before the keys were generated; nothing was initialized"
@@ -296,6 +304,7 @@ impl BootstrapNode {
             ));
         }
         self.commit(adapters::to_command(batch)).await?;
+
         let bundle = self
             .committed_bundle()
             .map_err(|error| InitError::Failed(format_chain(&error)))?
@@ -308,7 +317,7 @@ impl BootstrapNode {
         Ok((result, bundle))
     }
 
-    /// Records which HSM key will be used, then makes sure that it exists and works.
+    /// Steps 3 and 4: records which HSM key will be used, then makes sure that it exists and works.
     async fn establish_key(&self, hsm: &Hsm) -> Result<SealKey, InitError> {
         let failed = |error: &dyn std::error::Error| InitError::Failed(format_chain(error));
         let key = core_key(bundle::SEAL_INTENT);
@@ -338,10 +347,11 @@ impl BootstrapNode {
                 intent
             }
         };
+
         hsm.establish_key(&intent).await.map_err(hsm_error)
     }
 
-    /// The API's first entries (mounts, root token, cluster name), encrypted under the new keyring.
+    /// Returns the API's first entries (mounts, root token, cluster name), encrypted under the new keyring, and the root token.
     async fn initial_entries(
         &self,
         hsm: &Hsm,
@@ -370,7 +380,7 @@ impl BootstrapNode {
     }
 }
 
-/// `config` with a break-glass key, opened, and the shares, which are all that is left of that key.
+/// Adds a break-glass key to `config`, and opens the HSM with the result. Returns the new configuration and the key's shares, which are all that remains of the key.
 async fn add_break_glass(
     hsm: &Hsm,
     config: &SealConfig,
@@ -384,7 +394,8 @@ async fn add_break_glass(
         .await
         .map_err(hsm_error)?;
     if hsm.awaits_break_glass(&config).is_some() {
-        let reason = "break_glass is only for a cluster whose seal is lost: remove it from the configuration";
+        let reason = "break_glass is only for a cluster whose seal is lost: remove it from the \
+                      configuration";
         return Err(InitError::BadRequest(reason.to_owned()));
     }
     hsm.open(&config).await.map_err(hsm_error)?;
@@ -411,6 +422,7 @@ impl InitialKeys {
         let keyring =
             Keyring::generate(clock::now_ms(), &ca.certificate, &ca.key).map_err(|e| failed(&e))?;
         let encrypted = keyring.encrypt(&root_key).map_err(|e| failed(&e))?;
+
         let wrap = |path, plaintext| hsm.wrap_core(path, plaintext);
         let wrapped_root_key = wrap(bundle::ROOT_KEY, root_key.as_ref())
             .await

@@ -1,14 +1,13 @@
-//! Joining a cluster: the joiner proves that its HSM holds the cluster's key, and gets a Raft id and the seal bundle.
+//! Joining a cluster: the joiner proves that its HSM holds the cluster's key, and gets a Raft ID and the seal bundle.
 //!
-//! In two requests over the API port of any node (a follower or a load balancer forwards to the leader):
-//! 1. challenge: a secret that the leader's HSM has encrypted;
-//! 2. answer: an HMAC under that secret over everything the joiner says of itself. Only then is anything allocated. What the
-//!    leader gives is proved in the same way.
+//! The exchange has two requests to the API port of any node (a follower or a load balancer forwards them to the leader):
+//! 1. challenge: the leader returns a secret that its HSM has encrypted;
+//! 2. answer: the joiner sends an HMAC under that secret over all its claims about itself. Only then is anything allocated. The leader's grant is authenticated in the same way.
 //!
 //! Invariants
-//! - Nothing changes on either side before the proof is verified; a node whose HSM holds another key is refused.
-//! - The joiner commits by writing `node.json` last; everything before can be repeated.
-//! - Who may join is decided in `gate.rs`.
+//! - Nothing changes on either side before the proof is verified; a node whose HSM holds another key is rejected.
+//! - The joiner commits by writing `node.json` last; everything before that can be repeated.
+//! - `join_gate.rs` decides which nodes may join.
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
@@ -31,16 +30,16 @@ use crate::{
     process::{files, hostname},
 };
 
-/// A member of the same name that was heard within this time is alive: two nodes were given one name.
+/// A member that responded within this time is alive, so a joiner with its name means that two nodes were given the same name.
 const MEMBER_ALIVE_WINDOW: Duration = Duration::from_secs(60);
-/// A leader that has led for less knows nothing of members it has not heard of, milliseconds.
+/// For this long after its election, a leader assumes that members it has not heard from are alive.
 const NEW_LEADER_GRACE_MS: u64 = 60_000;
-/// Written by `raft`; it makes a directory a member's.
+/// Written by `raft`. Its presence marks the directory as a cluster member's.
 const IDENTITY_FILE: &str = "node.json";
-/// Longest `node_id`, bytes.
+/// The maximum length of `node_id`, the upgrade version and the redundancy zone.
 const MAX_NAME_BYTES: usize = 256;
 
-/// Adds the proven joiner as a learner; the leader promotes it when it has caught up. The grant has no proof yet.
+/// Adds an authenticated joiner as a learner; the leader promotes it when it has caught up. The returned grant is not signed yet.
 pub(crate) async fn admit_learner(
     raft: &Raft,
     bundle: &SealBundle,
@@ -57,6 +56,7 @@ pub(crate) async fn admit_learner(
             "the version or the redundancy zone is too long".to_owned(),
         ));
     }
+
     let info = PeerInfo {
         name: request.server_id.clone(),
         cluster_addr: validate_cluster_addr(&request.cluster_addr)?,
@@ -73,6 +73,7 @@ pub(crate) async fn admit_learner(
         .await
         .map_err(|error| JoinError::Unavailable(format_chain(&error)))?;
     tracing::info!(raft_id, name = %request.server_id, "a node joined; it becomes a voter when it has caught up");
+
     let seal_bundle =
         serde_json::to_string(bundle).map_err(|error| JoinError::Failed(error.to_string()))?;
     Ok(JoinGrant {
@@ -88,7 +89,7 @@ fn ensure_name_unused(
     request: &JoinAnswerRequest,
 ) -> Result<(), JoinError> {
     let in_use = status.members.iter().find(|member| {
-        // A new leader has heard of nobody yet: that is no sign of death.
+        // A new leader has not heard from any member yet, which does not mean that they are dead.
         let just_elected = status
             .leader_since_ms
             .is_none_or(|since| clock::now_ms() < since.saturating_add(NEW_LEADER_GRACE_MS));
@@ -96,7 +97,7 @@ fn ensure_name_unused(
             || member
                 .last_ack
                 .map_or(just_elected, |age| age < MEMBER_ALIVE_WINDOW);
-        // The same address cannot be held by two live nodes: that one was wiped and came back.
+        // Two live nodes cannot have the same address: a joiner at the member's address is that member, wiped and restarted.
         alive
             && member.info.name == request.server_id
             && member.info.cluster_addr != request.cluster_addr
@@ -110,7 +111,7 @@ fn ensure_name_unused(
     }
 }
 
-/// Whether a node can be named so.
+/// Checks that `name` is a valid node ID.
 pub(crate) fn validate_node_id(name: &str) -> Result<(), JoinError> {
     if name.is_empty() || name.len() > MAX_NAME_BYTES || name.chars().any(char::is_control) {
         return Err(JoinError::BadRequest(format!(
@@ -151,7 +152,7 @@ impl From<JoinTarget> for RetryJoin {
     }
 }
 
-/// The nodes that `stanza` stands for at this moment; an error is that of its `auto_join`.
+/// Returns the nodes that `stanza` currently resolves to. Only `auto_join` can fail.
 pub(crate) async fn resolve_targets(stanza: &RetryJoin) -> Result<Vec<JoinTarget>, String> {
     let target = |address| JoinTarget {
         address,
@@ -176,23 +177,22 @@ pub(crate) async fn resolve_targets(stanza: &RetryJoin) -> Result<Vec<JoinTarget
     }
 }
 
-/// What has come of asking for a challenge.
+/// The result of requesting a challenge.
 pub(crate) enum ChallengeOutcome {
     Decrypted(Box<DecryptedChallenge>),
-    /// Operators of the cluster have to unseal this node first.
+    /// Operators must first unseal this node with the cluster's unseal keys.
     NeedsUnsealKeys(SealConfig),
 }
 
-/// A challenge that this node's seal has opened.
+/// A challenge that this node's seal has decrypted.
 pub(crate) struct DecryptedChallenge {
     target: JoinTarget,
     answer: JoinAnswerRequest,
-    /// What was in the challenge.
+    /// The plaintext of the challenge.
     secret: SecretBytes,
 }
 
-/// Step one, joiner's side: fetches a challenge from `target` and has the HSM open it. Changes nothing and may be
-/// dropped at any time.
+/// Step 1 on the joiner: fetches a challenge from `target` and decrypts it with the HSM. Changes nothing, and may be cancelled at any time.
 pub(crate) async fn fetch_challenge(
     config: &ServerConfig,
     hsm: &Hsm,
@@ -204,6 +204,7 @@ pub(crate) async fn fetch_challenge(
         server_id: node_id.clone(),
     };
     let challenge: JoinChallenge = put_bootstrap_step(&target, "challenge", &request).await?;
+
     let seal_config =
         SealConfig::from_json(challenge.seal_config.to_string().as_bytes()).map_err(|error| {
             JoinError::Failed(format!(
@@ -216,6 +217,7 @@ pub(crate) async fn fetch_challenge(
         Err(HsmError::Locked) => return Ok(ChallengeOutcome::NeedsUnsealKeys(seal_config)),
         Err(error) => return Err(JoinError::Unavailable(format_chain(&error))),
     }
+
     let wrapped_secret = BASE64
         .decode(&challenge.challenge)
         .map_err(|_| JoinError::Failed(format!("{} sent an invalid challenge", target.address)))?;
@@ -223,6 +225,7 @@ pub(crate) async fn fetch_challenge(
         .unwrap_core(join_gate::CHALLENGE_PATH, &wrapped_secret)
         .await
         .map_err(|error| JoinError::Unavailable(format_chain(&error)))?;
+
     let salt = random_array::<16>().map_err(|error| JoinError::Failed(format_chain(&error)))?;
     let mut answer = JoinAnswerRequest {
         server_id: node_id,
@@ -246,8 +249,7 @@ pub(crate) async fn fetch_challenge(
     })))
 }
 
-/// Step two, joiner's side: answers, checks what comes back, and commits the identity to disk. Must not be dropped
-/// half-way; it is bounded by the client's time-outs.
+/// Step 2 on the joiner: sends the answer, verifies the grant, and commits the identity to disk. Must not be cancelled; the HTTP client's timeouts bound its duration.
 pub(crate) async fn complete_join(
     challenge: DecryptedChallenge,
     hsm: &Hsm,
@@ -259,7 +261,8 @@ pub(crate) async fn complete_join(
         secret,
     } = challenge;
     let failed = |error: &dyn std::error::Error| JoinError::Failed(format_chain(error));
-    // Before the leader gives out an id: what is left of an init would refuse the new identity afterwards.
+
+    // Do this before the leader assigns an ID: the remains of an init would reject the new identity afterwards.
     discard_incomplete_init(dir).map_err(|e| failed(&e))?;
     let grant: JoinGrant = put_bootstrap_step(&target, "answer", &answer).await?;
     if !join_gate::is_grant_authentic(&secret, &answer.answer, &grant) {
@@ -268,19 +271,22 @@ pub(crate) async fn complete_join(
             target.address
         )));
     }
+
     let mut cluster_id = [0; 16];
     hex::decode_to_slice(&grant.cluster_id, &mut cluster_id).map_err(|e| failed(&e))?;
     let bundle = SealBundle::parse(grant.seal_bundle.as_bytes()).map_err(|e| failed(&e))?;
-    // Proven before anything is kept: a bundle that this HSM cannot open would leave a node that never unseals.
+    // Test the bundle before storing anything: if this HSM cannot decrypt it, the node would never unseal.
     bundle.open(hsm).await.map_err(|e| failed(&e))?;
+
     let identity = RaftIdentity {
         cluster_id,
         raft_id: grant.raft_id,
         name: answer.server_id,
     };
     bundle.save(dir).map_err(|e| failed(&e))?;
-    // Before the identity: a member without a log has lost it, and does not start.
-    let (log_dir, owner) = (dir.to_owned(), identity.clone());
+    // Create the log before the identity: a member without a log is assumed to have lost it, and does not start.
+    let log_dir = dir.to_owned();
+    let owner = identity.clone();
     let created = tokio::task::spawn_blocking(move || create_log(&log_dir, &owner)).await;
     created.map_err(|e| failed(&e))?.map_err(|e| failed(&e))?;
     fail_point("join-log-created");
@@ -289,8 +295,7 @@ pub(crate) async fn complete_join(
     Ok((identity, bundle))
 }
 
-/// Removes what an init that was cut off left behind: nothing in it was ever acknowledged. The identity goes first, so
-/// that a crash in between leaves an empty node, not one with an identity and no data.
+/// Removes the remains of an interrupted init, none of which was ever acknowledged. The identity is removed first, so that a crash in between leaves an empty node, not one with an identity and no data.
 fn discard_incomplete_init(dir: &Path) -> std::io::Result<()> {
     let was_removed = |removed: std::io::Result<()>| match removed {
         Ok(()) => Ok(true),
@@ -309,22 +314,22 @@ fn discard_incomplete_init(dir: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// What another node says of itself.
+/// The initialization state that another node reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PeerInitState {
-    /// It does not answer, or says nothing that is understood.
+    /// The node does not respond, or its response is not understood.
     Unreachable,
-    /// It has just started and does not know yet.
+    /// The node has just started, and does not know its state yet.
     Starting,
-    /// It belongs to no cluster.
+    /// The node belongs to no cluster.
     Uninitialized,
-    /// It makes a cluster at this moment; the name of that attempt.
+    /// The node is creating a cluster. Holds the ID of that attempt.
     Initializing(String),
-    /// It belongs to a cluster.
+    /// The node belongs to a cluster.
     Initialized,
 }
 
-/// Asks `target` whether it belongs to a cluster.
+/// Queries whether `target` belongs to a cluster.
 pub(crate) async fn query_init_state(target: &JoinTarget) -> PeerInitState {
     try_query_init_state(target)
         .await
@@ -341,7 +346,7 @@ async fn try_query_init_state(target: &JoinTarget) -> Option<PeerInitState> {
     )
     .await
     .ok()?;
-    // What a load balancer says that finds no node is no JSON.
+    // The error page of a load balancer that finds no node is not JSON.
     let body: serde_json::Value = serde_json::from_slice(response.body()).ok()?;
     if response.status() == http::StatusCode::SERVICE_UNAVAILABLE && body.get("errors").is_some() {
         return Some(PeerInitState::Starting);
@@ -355,12 +360,12 @@ async fn try_query_init_state(target: &JoinTarget) -> Option<PeerInitState> {
     }))
 }
 
-/// One step of the exchange; the answer's `data` is parsed, an error answer's text is passed on.
-async fn put_bootstrap_step<Q: serde::Serialize, A: serde::de::DeserializeOwned>(
+/// Sends one request of the exchange, and parses the response's `data`. The text of an error response is passed on.
+async fn put_bootstrap_step<Request: serde::Serialize, Response: serde::de::DeserializeOwned>(
     target: &JoinTarget,
     step: &str,
-    body: &Q,
-) -> Result<A, JoinError> {
+    body: &Request,
+) -> Result<Response, JoinError> {
     let url = format!("{}/v1/sys/storage/raft/bootstrap/{step}", target.address);
     let unavailable =
         |reason: String| JoinError::Unavailable(format!("{}: {reason}", target.address));
@@ -374,6 +379,7 @@ async fn put_bootstrap_step<Q: serde::Serialize, A: serde::de::DeserializeOwned>
     )
     .await
     .map_err(|error| unavailable(format_chain(&error)))?;
+
     let status = response.status();
     let parsed: serde_json::Value = serde_json::from_slice(response.body())
         .map_err(|_| unavailable(format!("returned {status} without a JSON body")))?;
@@ -384,6 +390,7 @@ async fn put_bootstrap_step<Q: serde::Serialize, A: serde::de::DeserializeOwned>
             .unwrap_or("no reason given");
         return Err(unavailable(format!("{status}: {text}")));
     }
+
     let data = parsed.get("data").cloned().unwrap_or_default();
     serde_json::from_value(data)
         .map_err(|error| unavailable(format!("unexpected response: {error}")))

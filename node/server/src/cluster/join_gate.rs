@@ -1,14 +1,11 @@
-//! Who may join: challenges that only the cluster's HSM key opens, and the proofs made of them.
+//! Authenticates joining nodes: challenges that only the cluster's HSM key decrypts, and the proofs derived from them.
 //!
-//! A challenge is a secret, wrapped by the leader's HSM, and a number. One secret serves all requests within a minute, so
-//! unauthenticated clients cost the HSM nothing, however many ask, and keep no node out. The joiner's answer is an HMAC under
-//! the secret over everything it says of itself; the leader's grant has one over everything it gives.
+//! A challenge is a secret, wrapped by the leader's HSM, and a number. One secret serves all requests within a minute, so unauthenticated clients cause no load on the HSM, however many requests they send, and cannot lock a node out. The joiner's answer is an HMAC under the secret over all its claims about itself; the leader's grant has one over all its fields.
 //!
 //! Invariants
-//! - Nothing is kept for who has asked, only for who has proved himself (CVE-2024-8185 is what the former costs).
-//! - A challenge is good for one join of the node it was given to, by the leader that gave it, in the same term.
-//! - A join makes void every challenge that its name was given before: an answer that is sent again, or that an attacker has held
-//!   back, displaces no member.
+//! - No state is stored for a client that requests a challenge, only for one that has authenticated (the former caused CVE-2024-8185).
+//! - A challenge is valid for one join, of the node that it was issued to, at the leader that issued it, in the same term.
+//! - A join invalidates every earlier challenge for that node name, so an answer that is replayed, or that an attacker has delayed, displaces no member.
 
 use std::{
     collections::HashMap,
@@ -25,23 +22,23 @@ use strongroom_seal::{
 
 /// Context of the HSM-wrapped secret; also keeps it from being mistaken for any stored value.
 pub(crate) const CHALLENGE_PATH: &str = "core/join-challenge";
-/// How long challenges are made of the same secret.
+/// How long new challenges use the same secret.
 const SECRET_ISSUE_PERIOD: Duration = Duration::from_secs(60);
-/// How long answers under a secret are taken: an HSM and a slow start fit in between.
+/// How long answers under a secret are accepted. The margin over [`SECRET_ISSUE_PERIOD`] allows for the joiner's HSM and a slow start.
 const SECRET_ACCEPT_PERIOD: Duration = Duration::from_secs(120);
-/// An HSM that has failed is not asked again for this long.
+/// After a failure, the HSM is not called again for this long.
 const HSM_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The leader's side.
+/// The leader's side of a join: issues challenges and verifies answers.
 #[derive(Default)]
 pub(crate) struct JoinGate {
     issued: Mutex<IssuedChallenges>,
-    /// Held while the HSM wraps a secret: it is asked once for all who wait. When it failed last, and why.
+    /// The time and reason of the HSM's last failure. The lock is held while the HSM wraps a secret, so that one call serves all waiting requests.
     last_wrap_failure: tokio::sync::Mutex<Option<(Instant, String)>>,
 }
 
 impl JoinGate {
-    /// A challenge for the node named `server_id`, by the leader of `term`; `config` says which keys the HSM has in use.
+    /// Issues a challenge for the node named `server_id`, as the leader of `term`. `config` lists the keys that the HSM has in use.
     pub(crate) async fn issue_challenge(
         &self,
         hsm: &Hsm,
@@ -52,8 +49,9 @@ impl JoinGate {
         if let Some(issued) = self.issued().issue(config, term, server_id) {
             return issued;
         }
+
         let mut last_failure = self.last_wrap_failure.lock().await;
-        // Others may have waited for the same.
+        // Another request may have created a secret while this one waited for the lock.
         if let Some(issued) = self.issued().issue(config, term, server_id) {
             return issued;
         }
@@ -62,6 +60,7 @@ impl JoinGate {
         {
             return Err(JoinError::Unavailable(reason.clone()));
         }
+
         let secret = SecretBytes::random(32).map_err(|e| JoinError::Failed(format_chain(&e)))?;
         let wrapped = match hsm.wrap_core_by_any(CHALLENGE_PATH, &secret).await {
             Ok(wrapped) => BASE64.encode(wrapped),
@@ -71,6 +70,7 @@ impl JoinGate {
                 return Err(JoinError::Unavailable(reason));
             }
         };
+
         let mut issued = self.issued();
         issued.secrets.push(Arc::new(ChallengeSecret {
             secret,
@@ -86,7 +86,7 @@ impl JoinGate {
         })
     }
 
-    /// Verifies an answer and uses its challenge up. Gives what the grant is to be proved with.
+    /// Verifies an answer and consumes its challenge. Returns the secret with which to sign the grant.
     pub(crate) fn verify(
         &self,
         term: u64,
@@ -100,31 +100,38 @@ impl JoinGate {
     }
 }
 
-/// What was given out lately.
+/// The recent secrets and joins.
 #[derive(Default)]
 struct IssuedChallenges {
-    /// The newest last.
+    /// Ordered from oldest to newest.
     secrets: Vec<Arc<ChallengeSecret>>,
-    /// Number of the last challenge.
+    /// The number of the latest challenge.
     last_number: u64,
-    /// By name of those who have joined: when, and the last challenge by then.
-    joined: HashMap<String, (Instant, u64)>,
+    /// The latest join of each node name.
+    joined: HashMap<String, RecentJoin>,
 }
 
-/// What challenges are made of.
+/// A join, which invalidates the earlier challenges for its node name.
+struct RecentJoin {
+    joined_at: Instant,
+    /// The number of the latest challenge at the time of the join.
+    last_invalid_number: u64,
+}
+
+/// The secret that the challenges of one period share.
 pub(crate) struct ChallengeSecret {
     secret: SecretBytes,
-    /// Base64 of it, as only the HSM opens it.
+    /// The secret, wrapped by the HSM, in base64.
     wrapped: String,
-    /// The keys it is wrapped by.
+    /// The seal keys that wrap the secret.
     seal_config: SealConfig,
-    /// The leader's. Another leader does not know who has joined since.
+    /// The term of the leader that created it. Another leader does not know which nodes have joined since.
     term: u64,
     created_at: Instant,
 }
 
 impl IssuedChallenges {
-    /// `None`: there is no secret to make one of.
+    /// Returns `None` if there is no usable secret.
     fn issue(
         &mut self,
         config: &SealConfig,
@@ -159,6 +166,7 @@ impl IssuedChallenges {
         let Ok(answer) = BASE64.decode(&request.answer) else {
             return Err(JoinError::BadRequest("the answer is not base64".to_owned()));
         };
+
         let matches_nonce = |secret: &&Arc<ChallengeSecret>| {
             let nonce = challenge_nonce(&secret.secret, number, &request.server_id);
             constant_time_eq(nonce.as_bytes(), request.nonce.as_bytes())
@@ -170,31 +178,36 @@ impl IssuedChallenges {
         };
         if !constant_time_eq(&joiner_proof(&secret.secret, request), &answer) {
             return reject(
-                "the answer to the challenge is wrong: this node's HSM does not hold the cluster's seal key",
+                "the answer to the challenge is wrong: this node's HSM does not hold the \
+                 cluster's seal key",
             );
         }
+
         let previous_join = self.joined.get(&request.server_id);
-        if previous_join.is_some_and(|(_, last_void_number)| number <= *last_void_number) {
+        if previous_join.is_some_and(|join| number <= join.last_invalid_number) {
             return reject(
                 "a node with this name has joined in the meantime; request a new challenge",
             );
         }
-        let joined = (Instant::now(), self.last_number);
-        self.joined.insert(request.server_id.clone(), joined);
+        let join = RecentJoin {
+            joined_at: Instant::now(),
+            last_invalid_number: self.last_number,
+        };
+        self.joined.insert(request.server_id.clone(), join);
         Ok(secret)
     }
 
-    /// Drops what no answer can refer to any more.
+    /// Drops the secrets and joins that no valid answer can refer to any more.
     fn prune_expired(&mut self, term: u64) {
         self.secrets.retain(|secret| {
             secret.term == term && secret.created_at.elapsed() < SECRET_ACCEPT_PERIOD
         });
         self.joined
-            .retain(|_, (joined_at, _)| joined_at.elapsed() < SECRET_ACCEPT_PERIOD);
+            .retain(|_, join| join.joined_at.elapsed() < SECRET_ACCEPT_PERIOD);
     }
 }
 
-/// Number and mark of a challenge: without the secret an attacker cannot forge one that will be given out later.
+/// Returns the number of a challenge with its HMAC. Without the secret, an attacker cannot forge a nonce that will be issued later.
 fn challenge_nonce(secret: &SecretBytes, number: u64, server_id: &str) -> String {
     let parts: [&[u8]; 3] = [
         b"strongroom-join-challenge",
@@ -204,9 +217,9 @@ fn challenge_nonce(secret: &SecretBytes, number: u64, server_id: &str) -> String
     format!("{number}.{}", hex::encode(hmac_sha256(secret, &parts)))
 }
 
-/// The joiner's proof, over everything it says of itself.
+/// The joiner's proof: an HMAC over all its claims about itself.
 pub(crate) fn joiner_proof(secret: &SecretBytes, request: &JoinAnswerRequest) -> [u8; 32] {
-    // Named one by one, so that none that is added is left out.
+    // Destructured without `..`, so that a new field cannot be left out by accident.
     let JoinAnswerRequest {
         server_id,
         answer: _,
@@ -238,7 +251,7 @@ pub(crate) fn joiner_proof(secret: &SecretBytes, request: &JoinAnswerRequest) ->
     hmac_sha256(secret, &parts)
 }
 
-/// The leader's proof, over everything it gives to the node that has sent `answer`.
+/// The leader's proof: an HMAC over the grant for the node that has sent `answer`.
 fn grant_proof(secret: &SecretBytes, answer: &str, grant: &JoinGrant) -> [u8; 32] {
     let JoinGrant {
         cluster_id,
@@ -262,13 +275,13 @@ impl ChallengeSecret {
         self.seal_config.level()
     }
 
-    /// Puts the proof into `grant`.
+    /// Sets the proof of `grant`.
     pub(crate) fn sign_grant(&self, answer: &str, grant: &mut JoinGrant) {
         grant.proof = BASE64.encode(grant_proof(&self.secret, answer, grant));
     }
 }
 
-/// Whether `grant` is from whoever has given the challenge, and for this `answer`.
+/// Whether `grant` is from the leader that issued the challenge, and for this `answer`.
 pub(crate) fn is_grant_authentic(secret: &SecretBytes, answer: &str, grant: &JoinGrant) -> bool {
     let received_proof = BASE64.decode(&grant.proof).unwrap_or_default();
     constant_time_eq(&grant_proof(secret, answer, grant), &received_proof)

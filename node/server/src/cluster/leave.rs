@@ -1,9 +1,8 @@
-//! Leaving the cluster at an orderly stop (`leave_on_shutdown`), and coming back at the next start.
+//! Leaving the cluster at a graceful shutdown (`leave_on_shutdown`), and rejoining at the next start.
 //!
 //! Invariants
 //! - A node leaves only if the others keep a quorum; if not, it stops as a member.
-//! - The mark is written when the cluster has let go, and gone when the old data is aside: a crash in between is
-//!   repeated from where it stopped.
+//! - The marker file is written after the cluster has removed the node, and deleted after the old data is archived. After a crash in between, archiving resumes where it stopped.
 //! - Nothing is deleted: old data is renamed to `removed-<time>` in the data directory.
 
 use std::{
@@ -17,9 +16,9 @@ use strongroom_raft::{MembershipError, Raft};
 
 use crate::process::files;
 
-/// Says that the cluster has let this node go.
+/// Records that the cluster has removed this node.
 const LEFT_MARKER_FILE: &str = "left";
-/// What belongs to a membership. The identity goes last: without it the rest is nobody's.
+/// The files and directories of a membership. The identity is moved last: without it, the rest belongs to no node.
 const MEMBERSHIP_FILES: [&str; 7] = [
     "raft",
     "state",
@@ -29,11 +28,11 @@ const MEMBERSHIP_FILES: [&str; 7] = [
     "seal.json",
     "node.json",
 ];
-/// The leader may just be changing.
+/// How long to retry, because a leader change may be in progress.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Has the cluster remove this node, which does not lead any more. `false`: it stays a member.
+/// Requests the removal of this node, which is no longer the leader. Returns `false` if it remains a member.
 pub(crate) async fn leave(raft: &Raft, dir: &Path) -> bool {
     let deadline = Instant::now() + LEAVE_TIMEOUT;
     loop {
@@ -53,20 +52,21 @@ pub(crate) async fn leave(raft: &Raft, dir: &Path) -> bool {
             }
         }
     }
+
     if let Err(error) = files::write_atomically(dir, LEFT_MARKER_FILE, b"") {
-        // The next start finds out that the node was removed, and says what to do.
+        // The next start detects that the node was removed, and reports what to do.
         tracing::error!(%error, "the node has left the cluster, but could not record that on disk");
     }
     tracing::info!("this node has left the cluster");
     true
 }
 
-/// Whether the last stop left the cluster.
+/// Whether the node left the cluster at its last shutdown.
 pub(crate) fn has_left(dir: &Path) -> io::Result<bool> {
     dir.join(LEFT_MARKER_FILE).try_exists()
 }
 
-/// Moves what is left of a former membership aside, so that the node can join anew.
+/// Moves the data of a former membership aside, so that the node can join again.
 pub(crate) fn archive_old_data(dir: &Path) -> io::Result<()> {
     let archive_dir = dir.join(format!("removed-{}", clock::now_ms()));
     std::fs::create_dir(&archive_dir)?;
@@ -83,7 +83,8 @@ pub(crate) fn archive_old_data(dir: &Path) -> io::Result<()> {
     files::sync_dir(dir)?;
     tracing::info!(
         path = %archive_dir.display(),
-        "this node left the cluster at its last shutdown and is rejoining; its previous data is obsolete and was moved aside"
+        "this node left the cluster at its last shutdown and is rejoining; its previous data is \
+         obsolete and was moved aside"
     );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Into a cluster and out of it: created anew or from a snapshot, joined, left.
+//! Creating a cluster, empty or from a snapshot; joining one; and leaving it.
 
 pub(crate) mod backup_chain;
 pub(crate) mod candidate;
@@ -16,9 +16,10 @@ use strongroom_raft::{OpenError, RaftIdentity, Stores};
 
 use crate::keys::bundle::SealBundle;
 
-/// Opens log and state off the async threads: recovery waits for the disk. Only an init that has not finished may create the log.
+/// Opens the log and the state on a blocking thread, because recovery waits for the disk. Only an unfinished init may create the log.
 pub(crate) async fn open_stores(dir: &Path, identity: &RaftIdentity) -> Result<Stores, OpenError> {
-    let (dir, identity) = (dir.to_owned(), identity.clone());
+    let dir = dir.to_owned();
+    let identity = identity.clone();
     let open = move || {
         if identity.raft_id == init::FIRST_RAFT_ID && !SealBundle::is_saved(&dir) {
             Stores::open(&dir, &identity)

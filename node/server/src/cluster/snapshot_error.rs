@@ -1,4 +1,4 @@
-//! The errors of a restore, as its client gets them.
+//! Constructors of the errors that a restore returns to its client.
 
 use std::io;
 

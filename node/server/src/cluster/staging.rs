@@ -1,4 +1,4 @@
-//! Takes a snapshot through the log, chunk by chunk, and commits it; one restore at a time.
+//! Replicates a snapshot through the Raft log in chunks, and commits it. One restore runs at a time.
 
 use std::{
     fs::File,
@@ -22,28 +22,28 @@ use super::{
 };
 use crate::keys::{bundle::KEYRING, snapshot_keys::SnapshotUnsealKeys};
 
-/// Bytes of rows in one log entry, about; and chunks read ahead.
+/// The approximate size of the rows in one log entry.
 const CHUNK_BYTES: usize = 512 << 10;
 const READ_AHEAD_CHUNKS: usize = 2;
-/// For one step through the log, with all repetitions.
+/// The limit for committing one step of a restore, including retries.
 pub(crate) const RESTORE_STEP_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const RESTORE_RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(crate) type RestoreId = [u8; 16];
 
-/// Which restore this node carries out: one at a time.
+/// Tracks the restore and the verification that this node is running, at most one of each.
 #[derive(Default)]
 pub(crate) struct RestoreCoordinator {
     current_restore: Mutex<Option<RestoreId>>,
-    /// Apart from `current`, so that a drill never holds up a restore.
+    /// Separate from `current_restore`, so that a restore drill never blocks a restore.
     current_verification: Mutex<Option<RestoreId>>,
-    /// Held while this node proves that it opens a snapshot's keys.
+    /// Held while this node proves that it can decrypt a snapshot's keys.
     pub(crate) proof_lock: tokio::sync::Mutex<()>,
     pub(crate) unseal_keys: SnapshotUnsealKeys,
 }
 
-/// Held while a restore is carried out.
+/// Held while a restore or a verification runs.
 pub(crate) struct RestorePermit {
-    restorer: Arc<RestoreCoordinator>,
+    coordinator: Arc<RestoreCoordinator>,
     verify_only: bool,
     pub(crate) id: RestoreId,
 }
@@ -65,9 +65,8 @@ impl RestoreCoordinator {
             return Err(unavailable(format!("another {operation} is running")));
         }
         *current = Some(id);
-        let restorer = Arc::clone(self);
         Ok(RestorePermit {
-            restorer,
+            coordinator: Arc::clone(self),
             verify_only,
             id,
         })
@@ -89,11 +88,11 @@ impl RestoreCoordinator {
 
 impl Drop for RestorePermit {
     fn drop(&mut self) {
-        *self.restorer.lock_slot(self.verify_only) = None;
+        *self.coordinator.lock_slot(self.verify_only) = None;
     }
 }
 
-/// Stages the rows and makes them the data of a new cluster.
+/// Stages the rows and commits them as the data of a new cluster.
 pub(crate) async fn stage_and_commit(
     raft: &Raft,
     id: RestoreId,
@@ -103,12 +102,16 @@ pub(crate) async fn stage_and_commit(
     let steps = async {
         stage(raft, id, candidate).await?;
         let is_applied = commit_staged(raft, id, candidate, keyring, Vec::new(), || Ok(())).await?;
-        is_applied.then_some(()).ok_or_else(leadership_lost)
+        if is_applied {
+            Ok(())
+        } else {
+            Err(leadership_lost())
+        }
     };
     run_or_abort(raft, id, steps).await
 }
 
-/// Runs the `steps` of restore `id`. After a failure nothing of it is left, or whoever leads next clears up.
+/// Runs the `steps` of restore `id`. After a failure, the staged rows are removed, by this node or else by the next leader.
 pub(crate) async fn run_or_abort(
     raft: &Raft,
     id: RestoreId,
@@ -128,7 +131,7 @@ pub(crate) async fn run_or_abort(
     }
 }
 
-/// Takes all rows through the log. Nothing of them is visible yet.
+/// Replicates all rows through the log. They stay invisible until the commit.
 pub(crate) async fn stage(
     raft: &Raft,
     id: RestoreId,
@@ -142,8 +145,7 @@ pub(crate) async fn stage(
     Ok(())
 }
 
-/// Makes the staged rows the data, if `conditions` hold for the data that they replace. `false`: one does not, and the rows stay staged.
-/// `may_commit` is asked right before each attempt.
+/// Replaces the data with the staged rows, if `conditions` hold for the current data. Returns `false` if one does not, and the rows stay staged. `may_commit` is called right before each attempt.
 pub(crate) async fn commit_staged(
     raft: &Raft,
     id: RestoreId,
@@ -158,6 +160,7 @@ pub(crate) async fn commit_staged(
         checksum: candidate.verified.rows.checksum,
         puts: candidate.verified.meta.strongroom.puts,
     };
+
     let mut puts = vec![(KEYRING, Bytes::copy_from_slice(keyring))];
     puts.extend(
         candidate
@@ -199,7 +202,8 @@ type RowChunk = Vec<(Bytes, Bytes)>;
 fn read_chunks(mut file: File, chunks: &mpsc::Sender<RowChunk>) -> Result<Whole, ArchiveError> {
     file.rewind().map_err(ArchiveError::Caller)?;
     let aborted = || io::Error::other("the restore was aborted");
-    let (mut chunk, mut bytes) = (RowChunk::new(), 0);
+    let mut chunk = RowChunk::new();
+    let mut bytes = 0;
     let verified = archive::read(file, |_, row| {
         let row_bytes = row.key.len() + row.value.len() + 16;
         if !chunk.is_empty() && bytes + row_bytes > CHUNK_BYTES {
@@ -220,8 +224,7 @@ fn read_chunks(mut file: File, chunks: &mpsc::Sender<RowChunk>) -> Result<Whole,
     Ok(verified)
 }
 
-/// One command through the log. `Unknown` only for a commit: of every other step nothing can be seen.
-/// `false`: a check among `more` has failed.
+/// Commits one step of a restore. Returns `false` if a check among `extra_ops` has failed. Only a commit step can fail with `Unknown`, because no other step has a visible effect.
 pub(crate) async fn propose_step(
     raft: &Raft,
     step: RestoreStep,
@@ -235,6 +238,7 @@ pub(crate) async fn propose_step(
         ops,
         ..Command::default()
     };
+
     let deadline = Instant::now() + RESTORE_STEP_TIMEOUT;
     loop {
         may_propose()?;

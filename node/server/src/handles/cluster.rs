@@ -1,4 +1,4 @@
-//! This node's place in its cluster.
+//! The handle for this node's cluster membership.
 
 use std::sync::Arc;
 
@@ -10,8 +10,9 @@ use crate::net::forward::Forwarder;
 /// Raft, and the connections to the other members.
 pub(crate) struct NodeClusterHandle {
     pub(crate) raft: Raft,
-    /// This node's.
+    /// This node's Raft ID.
     pub(crate) raft_id: u64,
+    /// The cluster ID.
     pub(crate) id: [u8; 16],
     pub(crate) name: String,
     pub(crate) forwarder: Arc<Forwarder>,

@@ -9,7 +9,7 @@ use tokio::sync::Mutex;
 
 use crate::{keys::bundle::SealBundle, net::cluster_tls::NodeTlsIdentity};
 
-/// The keys in use, where newer ones are stored, and the seal that opens them.
+/// The keys in use, the Raft state that stores newer ones, and the seal that decrypts them.
 pub(crate) struct KeyStore {
     pub(crate) raft: Raft,
     pub(crate) hsm: Hsm,
@@ -17,9 +17,9 @@ pub(crate) struct KeyStore {
     pub(crate) bundle: ArcSwap<SealBundle>,
     /// This node's certificate and the CAs that it trusts. They follow the keyring.
     pub(crate) identity: Arc<NodeTlsIdentity>,
-    /// Held while the HSM opens keys, or while they are replaced.
+    /// Held while the HSM decrypts keys, or while they are replaced.
     pub(crate) update_lock: Mutex<()>,
-    /// There are newer keys than those in use, and they do not open: reads are better answered by others.
+    /// Set if newer keys than those in use exist and cannot be decrypted. Other nodes should then serve the reads.
     pub(crate) are_stale: AtomicBool,
 }
 
@@ -29,7 +29,7 @@ impl KeyStore {
         self.hsm.health_for(Some(&self.bundle.load().config))
     }
 
-    /// Why the seal key has failed its proof; `None`: it has not.
+    /// Returns the reason if the seal key has failed its proof.
     pub(crate) fn proof_failure(&self) -> Option<String> {
         self.hsm.failed_proof(&self.bundle.load().config)
     }

@@ -1,4 +1,4 @@
-//! What features need of the node. Each task and function takes only the handles that it uses.
+//! Handles to the parts of a node. Each task and function takes only the handles that it uses.
 
 mod cluster;
 mod host;

@@ -11,7 +11,7 @@ use strongroom_raft::{Raft, RaftState};
 
 use crate::keys::NodeKeys;
 
-/// A core, the keys that it works by, and the data it belongs to.
+/// A core, its keys, and the restore count of the data that it belongs to.
 pub(crate) struct ActiveCore {
     /// See [`RaftState::restores`].
     pub(crate) restores: u64,
@@ -20,7 +20,7 @@ pub(crate) struct ActiveCore {
 }
 
 impl ActiveCore {
-    /// Whether `state` holds the data it was made for.
+    /// Whether `state` still holds the data that this core was created for.
     pub(crate) fn matches_state(&self, state: &RaftState) -> bool {
         state.restores() == self.restores
     }
@@ -29,16 +29,16 @@ impl ActiveCore {
 /// The current core. A restore replaces it.
 pub(crate) struct ServingHandle {
     pub(crate) raft: Raft,
-    /// Set while this node's state holds data that its keys open.
+    /// Set while this node's state holds data that its keys decrypt.
     pub(crate) current: ArcSwapOption<ActiveCore>,
-    /// The data have just been replaced by a restore: there will be another core in a moment.
+    /// Set when a restore has just replaced the data, until the new core is ready.
     pub(crate) rebuilding: AtomicBool,
-    /// Why the keys of restored data do not open.
+    /// The reason that the keys of restored data cannot be decrypted.
     pub(crate) unavailable_reason: ArcSwapOption<String>,
 }
 
 impl ServingHandle {
-    /// Without a core yet.
+    /// Creates a handle that has no core yet.
     pub(crate) fn new(raft: Raft) -> Self {
         Self {
             raft,
@@ -48,13 +48,13 @@ impl ServingHandle {
         }
     }
 
-    /// What the API works on; `None` while there is nothing that fits the data.
+    /// Returns the core that serves the API, or `None` while no core matches the data.
     pub(crate) fn core(&self) -> Option<Arc<Core>> {
         let active_core = self.active_core()?;
         Some(Arc::clone(&active_core.core))
     }
 
-    /// The same with the keys that it works by.
+    /// Like [`ServingHandle::core`], but also returns the core's keys.
     pub(crate) fn active_core(&self) -> Option<Arc<ActiveCore>> {
         let active_core = self.current.load_full()?;
         active_core
@@ -62,7 +62,7 @@ impl ServingHandle {
             .then_some(active_core)
     }
 
-    /// Whether [`ServingHandle::core`] will be there again in a moment.
+    /// Whether a missing [`ServingHandle::core`] will be available again shortly.
     pub(crate) fn is_rebuilding(&self) -> bool {
         self.rebuilding.load(Ordering::Acquire)
             // A restore has replaced the state, and the core has not been rebuilt yet.

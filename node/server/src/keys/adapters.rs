@@ -43,7 +43,7 @@ static DELETE_TIMER: Timer = Timer::new(
     "Time to commit a transaction, once for each value deleted, in milliseconds",
 );
 
-/// [`Store`] on the Raft node, as long as its data are those that the keys around it belong to.
+/// Implements [`Store`] on the Raft node. It works until a restore replaces the data that its core's keys belong to.
 pub(crate) struct StorePort {
     raft: Raft,
     state: Arc<strongroom_raft::RaftState>,
@@ -66,14 +66,16 @@ impl StorePort {
         }
     }
 
-    /// Has `propose` replicate `batch`, which also tells of what was encrypted for nothing.
+    /// Replicates `batch` with `propose`. The command also reports this node's encryptions for commands that were never applied.
     async fn propose(
         &self,
         batch: StoredBatch,
         propose: impl AsyncFnOnce(Command) -> Result<Applied, ProposeError>,
     ) -> Result<Committed, StoreError> {
         let values = batch.puts.len() + usize::from(!batch.answer.is_empty());
-        let (puts, deletes, started) = (batch.puts.len(), batch.deletes.len(), Instant::now());
+        let puts = batch.puts.len();
+        let deletes = batch.deletes.len();
+        let started = Instant::now();
         let in_flight = self.encryption_counter.begin_report(values);
         let command = Command {
             restores: self.restores,
@@ -81,9 +83,11 @@ impl StorePort {
             ..to_command(batch)
         };
         let applied = propose(command).await;
+
         let elapsed = started.elapsed();
         PUT_TIMER.record(elapsed, puts);
         DELETE_TIMER.record(elapsed, deletes);
+
         let committed = to_committed(applied.map_err(propose_error)?);
         if matches!(committed, Ok(Committed { first: None, .. })) {
             in_flight.mark_applied();
@@ -141,7 +145,7 @@ impl Store for StorePort {
 
     async fn outcome(&self, request_id: [u8; 16]) -> Result<Option<IdempotencyRecord>, StoreError> {
         let record = self.raft.outcome(request_id).await.map_err(state_error)?;
-        // Asked afterwards, as in `mod_index`: an answer is encrypted by the keys of its time.
+        // Checked after the read, as in `mod_index`: a stored response is encrypted with the keys of the data that it belongs to.
         if self.state.restores() != self.restores {
             return Err(StoreError::Superseded);
         }
@@ -151,7 +155,7 @@ impl Store for StorePort {
                 answer: record.first_answer.unwrap_or_default(),
             }),
             ApplyOutcome::CheckFailed { .. } => Some(IdempotencyRecord::CheckFailed),
-            // Neither is remembered: another copy may still be applied, or have been.
+            // Neither outcome is final: another copy of the command may still be applied, or may have been.
             ApplyOutcome::Superseded | ApplyOutcome::Expired => None,
         }))
     }
@@ -200,7 +204,7 @@ impl Store for StorePort {
 
     async fn mod_index(&self, key: &[u8]) -> Result<Option<u64>, StoreError> {
         let index = self.raft.mod_index(key).await.map_err(state_error)?;
-        // Asked afterwards: whatever was found is of the data known here if they are still the same.
+        // Checked after the read: if there has been no restore, the index belongs to this store's data.
         if self.state.restores() == self.restores {
             Ok(index)
         } else {
@@ -243,12 +247,12 @@ pub(crate) fn to_committed(applied: Applied) -> Result<Committed, StoreError> {
         }),
         ApplyOutcome::CheckFailed { .. } => Err(StoreError::CheckFailed),
         ApplyOutcome::Superseded => Err(StoreError::Superseded),
-        // This copy has written nothing. An earlier one may have: it is so long ago that nobody knows.
+        // This copy of the command wrote nothing. An earlier copy may have, but too long ago for its outcome to be known.
         ApplyOutcome::Expired => Err(StoreError::Unknown),
     }
 }
 
-/// The Raft command of a batch, for data that no restore has brought.
+/// Converts a batch to a Raft command with a restore count of 0, as for data that was never restored.
 pub(crate) fn to_command(batch: StoredBatch) -> Command {
     let checks = batch.checks.into_iter().map(|(key, expect)| Op::Check {
         key: key.into(),
@@ -302,16 +306,16 @@ pub(crate) fn state_error(error: StateError) -> StoreError {
     }
 }
 
-/// [`Barrier`] on the seal crate's, with the count of values that the whole cluster has encrypted.
+/// Implements [`Barrier`] on the seal crate's barrier, with the count of values that the whole cluster has encrypted.
 pub struct BarrierPort {
     inner: Arc<barrier::Barrier>,
     encryption_counter: Arc<EncryptionCounter>,
-    /// `None` in a cluster that is being made.
+    /// `None` if the keys are fixed, as while a cluster is being created.
     keys: Option<Arc<NodeKeys>>,
 }
 
 impl BarrierPort {
-    /// By keys that stay as they are.
+    /// Creates a barrier with fixed keys.
     pub fn new(inner: barrier::Barrier, encryption_counter: Arc<EncryptionCounter>) -> Self {
         Self {
             inner: Arc::new(inner),
@@ -320,7 +324,7 @@ impl BarrierPort {
         }
     }
 
-    /// By the newest keys.
+    /// Creates a barrier that follows the node's newest keys.
     pub(crate) fn with_node_keys(
         keys: Arc<NodeKeys>,
         encryption_counter: Arc<EncryptionCounter>,
@@ -332,7 +336,7 @@ impl BarrierPort {
         }
     }
 
-    /// The count that the active key's use is measured by. A secondary's log counts what its primary has encrypted, and more.
+    /// The count from which the use of the active key is computed. It is 0 on a DR secondary, whose log counts what its primary has encrypted, and more.
     fn counted_puts(&self) -> u64 {
         if self.dr_role().is_secondary() {
             return 0;
@@ -438,7 +442,7 @@ fn barrier_error(error: barrier::BarrierError) -> BarrierError {
     }
 }
 
-/// [`SealWrap`] on the seal crate's.
+/// Implements [`SealWrap`] on the seal crate's wrapper.
 pub struct SealWrapPort(Arc<SealWrapper>);
 
 impl SealWrapPort {
@@ -511,7 +515,7 @@ pub(crate) fn hsm_error(error: HsmError) -> BarrierError {
     if error == HsmError::Rejected {
         BarrierError::Damaged
     } else if let HsmError::Unavailable { why: reason } = error {
-        // Both texts begin alike.
+        // Both errors' messages have the same prefix, so only the reason is passed on.
         BarrierError::HsmUnavailable(reason)
     } else {
         BarrierError::HsmUnavailable(format_chain(&error))

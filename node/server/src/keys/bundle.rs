@@ -1,12 +1,10 @@
-//! What a node needs to unseal itself: seal configuration, HSM-wrapped root key, encrypted keyring.
+//! The seal bundle, which a node needs to unseal itself: seal configuration, HSM-wrapped root key and encrypted keyring.
 //!
-//! The cluster's copy lives in the replicated state under plain core keys. Each node also keeps `seal.json` beside its
-//! databases, because a node that just joined has an empty state, and because the state database may lag behind its
-//! log after a crash while the log cannot be replayed before the node is unsealed.
+//! The cluster's copy lives in the replicated state under plain core keys. Each node also keeps `seal.json` beside its databases, because a node that just joined has an empty state, and because the state database may lag behind its log after a crash while the log cannot be replayed before the node is unsealed.
 //!
 //! Invariants
 //! - Nothing in a bundle is plaintext or a key in the clear.
-//! - Of two copies the one with the higher log index is used.
+//! - Of two copies, the one with the higher log index is used.
 
 use std::path::Path;
 
@@ -33,18 +31,18 @@ pub const KEYRING: &str = "core/keyring";
 const FILE: &str = "seal.json";
 const FORMAT: u32 = 1;
 
-/// See the module's description.
+/// The seal configuration and the wrapped keys from which a node unseals itself.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SealBundle {
     format: u32,
     /// Highest log index among the parts.
     pub index: u64,
-    /// Log index of the keyring; 0 in a file of a build that did not keep it.
+    /// Log index of the keyring; 0 in a file from a build that did not store it.
     #[serde(default)]
     pub(crate) keyring_at: u64,
-    /// How many restores the state had seen: keys and data of different numbers do not belong together.
+    /// The state's restore count. Keys and data with different counts do not belong together.
     pub(crate) restores: u64,
-    /// Which HSM keys, how many recovery shares.
+    /// The HSM keys and the number of recovery shares.
     pub config: SealConfig,
     /// Base64 of the HSM-wrapped root key.
     root_key: String,
@@ -52,7 +50,7 @@ pub struct SealBundle {
     keyring: String,
 }
 
-/// Why a bundle could not be read or kept.
+/// The reason that a bundle could not be read or stored.
 #[derive(Debug, thiserror::Error)]
 pub enum BundleError {
     #[error("reading or writing {FILE} in the data directory failed")]
@@ -67,7 +65,7 @@ pub enum BundleError {
     State(#[from] StateError),
 }
 
-/// Why the keyring could not be opened.
+/// The reason that the keyring could not be decrypted.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenKeyringError {
     #[error(transparent)]
@@ -79,7 +77,7 @@ pub enum OpenKeyringError {
 }
 
 impl SealBundle {
-    /// A bundle of parts as stored at log index `index`, the keyring at `keyring_at`, after so many restores.
+    /// Creates a bundle of parts as stored at log index `index`, with the keyring at `keyring_at`, after `restores` restores.
     pub fn new(
         (index, restores): (u64, u64),
         keyring_at: u64,
@@ -98,27 +96,30 @@ impl SealBundle {
         }
     }
 
-    /// The newer of the copies in the state and in `seal.json`; `None` before initialization.
+    /// Loads the newer of the copies in the state and in `seal.json`. Returns `None` before initialization.
     pub fn load_newest(dir: &Path, state: &RaftState) -> Result<Option<Self>, BundleError> {
         let state = match Self::from_state(state) {
-            // The file's keys open the cluster port, through which the state is repaired.
+            // The keys in the file give access to the cluster port, through which the state is repaired.
             Err(error @ BundleError::State(_)) if state.damage().is_some() => {
                 return Self::load(dir)?.ok_or(error).map(Some);
             }
             read => read?,
         };
+
         let file = match (Self::load(dir), &state) {
             (Err(BundleError::Damaged(reason)), Some(_)) => {
                 tracing::warn!(
-                    "{FILE} in the data directory is damaged ({reason}); replacing it with the copy in Raft storage"
+                    "{FILE} in the data directory is damaged ({reason}); replacing it with the \
+                     copy in Raft storage"
                 );
                 None
             }
             (file, _) => file?,
         };
+
         Ok(match (file, state) {
             (Some(file), Some(state)) if file.index > state.index => Some(file),
-            // Damaged, or an init was cut off before it had written it.
+            // The file is damaged, or an init was interrupted before it wrote the file.
             (file, Some(state))
                 if file
                     .as_ref()
@@ -133,11 +134,11 @@ impl SealBundle {
         })
     }
 
-    /// The copy in the replicated state.
+    /// Reads the copy in the replicated state.
     pub(crate) fn from_state(state: &RaftState) -> Result<Option<Self>, BundleError> {
         loop {
             match Self::read_from_state(state, state.restores()) {
-                // Its parts must be of one piece: again.
+                // A restore happened between the reads. Retry, so that all parts belong together.
                 Err(BundleError::State(StateError::Superseded)) => {}
                 read => return read,
             }
@@ -165,7 +166,7 @@ impl SealBundle {
         )))
     }
 
-    /// Whether `dir` has a `seal.json`, or may have one.
+    /// Whether `dir` has a `seal.json`. Also `true` if that cannot be determined.
     pub(crate) fn is_saved(dir: &Path) -> bool {
         dir.join(FILE).try_exists().unwrap_or(true)
     }
@@ -178,7 +179,7 @@ impl SealBundle {
         }
     }
 
-    /// The copy in `seal.json`.
+    /// Reads the copy in `seal.json`.
     pub fn load(dir: &Path) -> Result<Option<Self>, BundleError> {
         files::read_if_exists(dir, FILE)?
             .map(|content| Self::parse(&content))
@@ -189,7 +190,7 @@ impl SealBundle {
     pub fn parse(json: &[u8]) -> Result<Self, BundleError> {
         let damaged = |error: serde_json::Error| BundleError::Damaged(error.to_string());
         let value: serde_json::Value = serde_json::from_slice(json).map_err(damaged)?;
-        // The format first: a newer one may have other fields.
+        // Check the format first: a newer one may have other fields.
         let format = value
             .get("format")
             .and_then(serde_json::Value::as_u64)
@@ -208,15 +209,15 @@ impl SealBundle {
         Ok(files::write_atomically(dir, FILE, &json)?)
     }
 
-    /// Has the HSM decrypt the root key and opens the keyring with it.
+    /// Opens the HSM with the bundle's seal configuration, decrypts the root key, and decrypts the keyring with it.
     ///
     /// # Errors
-    /// `Hsm` when the HSM is away, refuses, or does not hold the cluster's key.
+    /// `Hsm` if the HSM is unavailable, rejects the request, or does not hold the cluster's key.
     pub async fn open(&self, hsm: &Hsm) -> Result<Keyring, OpenKeyringError> {
         Ok(self.open_with_root_key(hsm).await?.1)
     }
 
-    /// As [`SealBundle::open`], with the root key.
+    /// Like [`SealBundle::open`], but also returns the root key.
     pub(crate) async fn open_with_root_key(
         &self,
         hsm: &Hsm,
@@ -225,7 +226,7 @@ impl SealBundle {
         self.decrypt_keys(hsm).await
     }
 
-    /// Whether the HSM opens the keys, as it is.
+    /// Checks that the HSM decrypts the keys with the seal configuration that it already has open.
     ///
     /// # Errors
     /// As [`SealBundle::open`].

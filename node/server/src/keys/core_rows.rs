@@ -1,4 +1,4 @@
-//! The core parameters in the replicated state (seal configuration and wrapped keys), and conditional changes of them.
+//! Reads and conditionally changes the core rows of the replicated state: the seal configuration and the wrapped keys.
 
 use std::{
     collections::HashMap,
@@ -20,20 +20,20 @@ use super::{
     bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT, SealBundle},
 };
 
-/// For one step through the log.
+/// The limit for committing one change.
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn error_text(error: impl std::error::Error + 'static) -> String {
     format_chain(&error)
 }
 
-/// The core parameters that there are, each with the log index of its write, all of one moment.
+/// The core rows that exist, each with the log index of its write. All were read at the same restore count.
 pub(crate) struct CoreRows {
     restores: u64,
     rows: HashMap<&'static str, (u64, Bytes)>,
 }
 
-/// What is done to core parameters, if those in `checks` are as they were read.
+/// A change of core rows. It applies only if the rows in `checks` are unchanged since they were read.
 pub(crate) struct CoreRowChange {
     pub(crate) checks: Vec<&'static str>,
     pub(crate) puts: Vec<(&'static str, Vec<u8>)>,
@@ -71,7 +71,8 @@ impl CoreRows {
     }
 
     pub(crate) fn bundle(&self) -> Result<SealBundle, String> {
-        let (root_key, keyring) = (self.require(ROOT_KEY)?, self.require(KEYRING)?);
+        let root_key = self.require(ROOT_KEY)?;
+        let keyring = self.require(KEYRING)?;
         Ok(SealBundle::new(
             (0, self.restores),
             0,
@@ -91,7 +92,7 @@ impl CoreRows {
             .await
     }
 
-    /// The operations of `change`.
+    /// Converts `change` to Raft operations.
     pub(crate) fn ops(&self, change: CoreRowChange) -> Vec<Op> {
         let key = |name| Bytes::from(core_key(name));
         let checks = change.checks.into_iter().map(|name| Op::Check {

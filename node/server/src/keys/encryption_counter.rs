@@ -1,14 +1,10 @@
-//! How much of the barrier's key is used up in the whole cluster, so that it is never used past its limit.
+//! Counts the encryptions of the whole cluster, so that the barrier key is never used past its limit, and warns before that.
 //!
-//! In: what this node encrypts, and what becomes of it. Out: the count to hold against the limit, and warnings.
-//!
-//! The state counts the values of applied commands, on every node alike. A value that was encrypted for a command that came to
-//! nothing has used up the key too: the node's next command tells of it ([`Command::lost_puts`]).
+//! The state counts the values of applied commands, identically on every node. A value that was encrypted for a command that was never applied has used the key too, so the node's next command reports it ([`Command::lost_puts`]).
 //!
 //! Invariants
-//! - The count outlives the process, and every node adds to the same one: it may be short by what is in flight on other nodes, and
-//!   by what a node had not told of when it was killed.
-//! - Whatever the order of events, a value is counted once in the end; twice if it never got known that its command was applied.
+//! - The count outlives the process, and every node adds to the same one. It may be too low by what is in flight on other nodes, and by what a node had not reported when it was killed.
+//! - Whatever the order of events, a value is eventually counted once; twice if the node never learned that its command was applied.
 //!
 //! [`Command::lost_puts`]: strongroom_raft::Command::lost_puts
 
@@ -20,24 +16,23 @@ use std::sync::{
 use strongroom_raft::RaftState;
 use strongroom_seal::barrier::MAX_ENCRYPTIONS;
 
-/// Where warnings start: the key should have been replaced by itself by then, and with 10,000 writes a second there are seven hours left.
+/// The count at which warnings start. The key should have been rotated automatically by then, and at 10,000 writes a second there are seven hours left.
 const WARN_THRESHOLD: u64 = MAX_ENCRYPTIONS / 16 * 15;
-/// The log says it again after as many more.
+/// The warning is logged again after this many more encryptions.
 const WARN_INTERVAL: u64 = MAX_ENCRYPTIONS / 64;
 
-/// See the module's description.
+/// This node's view of the number of values that the cluster has encrypted.
 #[derive(Default)]
 pub struct EncryptionCounter {
-    /// `None` before there is one.
+    /// `None` before the node has a Raft state.
     state: Option<Arc<RaftState>>,
-    /// Values encrypted here that no command has told of, less those that one has told of too early: a command cannot tell its
-    /// own values from those of commands that are being put together beside it.
+    /// The values encrypted here that no command has reported, minus those that a command has reported too early: a command cannot distinguish its own values from those of commands that are being built concurrently.
     unreported: AtomicI64,
-    /// How many times [`WARN_INTERVAL`] the log has spoken of.
+    /// The count at the last logged warning, divided by [`WARN_INTERVAL`].
     last_warned_step: AtomicU64,
 }
 
-/// A command in flight; dropped without an outcome, what it tells of counts as untold.
+/// The encryptions that a command in flight reports. If it is dropped without an outcome, they count as unreported again.
 pub(crate) struct InFlightEncryptions {
     counter: Arc<EncryptionCounter>,
     puts: i64,
@@ -60,7 +55,7 @@ impl EncryptionCounter {
         replicated.saturating_add(unreported.unsigned_abs())
     }
 
-    /// One more value has been encrypted; the active key has encrypted `encryptions` now.
+    /// Counts one encrypted value. `encryptions` is the active key's new total, which may trigger a warning.
     pub(crate) fn record_encryption(&self, encryptions: u64) {
         self.unreported.fetch_add(1, Ordering::Relaxed);
         let Some(warning) = exhaustion_warning(encryptions) else {
@@ -72,14 +67,13 @@ impl EncryptionCounter {
         }
     }
 
-    /// A command with so many encrypted values, its answer among them, is about to be proposed.
+    /// Starts the report for a command that is about to be proposed. `puts` is the number of its encrypted values, including its stored response.
     pub(crate) fn begin_report(self: &Arc<Self>, puts: usize) -> InFlightEncryptions {
         let puts = i64::try_from(puts).unwrap_or(i64::MAX);
         let remainder = |unreported: i64| Some(unreported.saturating_sub(puts).min(0));
-        let (set_order, fetch_order) = (Ordering::Relaxed, Ordering::Relaxed);
         let (Ok(unreported) | Err(unreported)) =
             self.unreported
-                .fetch_update(set_order, fetch_order, remainder);
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, remainder);
         InFlightEncryptions {
             counter: Arc::clone(self),
             puts,
@@ -89,12 +83,13 @@ impl EncryptionCounter {
 }
 
 impl InFlightEncryptions {
-    /// The command was applied, so that the state has counted it.
+    /// Records that the command was applied, so the state has counted everything.
     pub(crate) fn mark_applied(mut self) {
-        (self.puts, self.lost_puts) = (0, 0);
+        self.puts = 0;
+        self.lost_puts = 0;
     }
 
-    /// The command is in the log and was not applied, or repeats one that was: the state has counted what it told of, not its own values.
+    /// Records that the command is in the log but was not applied, or repeats one that was. The state has counted its `lost_puts`, but not its own values.
     pub(crate) fn mark_not_applied(mut self) {
         self.lost_puts = 0;
     }
@@ -110,14 +105,15 @@ impl Drop for InFlightEncryptions {
     }
 }
 
-/// What to tell an operator about a key that has encrypted so many values; `None` while there is time.
+/// Returns the operator's warning for a key that has encrypted `encryptions` values, or `None` below the threshold.
 pub(crate) fn exhaustion_warning(encryptions: u64) -> Option<String> {
-    (encryptions >= WARN_THRESHOLD).then(|| {
-        format!(
-            "the barrier key has encrypted {encryptions} values; at {MAX_ENCRYPTIONS}, writes are rejected until it is rotated with \
-             `operator rotate`"
-        )
-    })
+    if encryptions < WARN_THRESHOLD {
+        return None;
+    }
+    Some(format!(
+        "the barrier key has encrypted {encryptions} values; at {MAX_ENCRYPTIONS}, writes are \
+         rejected until it is rotated with `operator rotate`"
+    ))
 }
 
 #[cfg(test)]

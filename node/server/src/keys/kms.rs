@@ -1,6 +1,6 @@
-//! The API's port for managed keys, on this node's libraries.
+//! Implements the API's port for managed keys on this node's PKCS#11 libraries.
 //!
-//! Invariant: it belongs to a core, so its logins end when the node is sealed.
+//! Invariant: the port belongs to a core, so its HSM logins end when the node is sealed.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::process::hsm_helper;
 pub(crate) struct KmsPort {
     keys: Arc<ManagedKeyPool>,
     raft: Raft,
-    /// Ends the task that tells `keys` of reloaded seals.
+    /// Stops the task that passes reloaded seals to `keys`.
     _reload_guard: DropGuard,
 }
 
@@ -34,7 +34,8 @@ impl KmsPort {
         raft: Raft,
     ) -> Self {
         let helper = hsm_helper::command(config, hsm_helper::DEFAULT_MAX_MEMORY_BYTES);
-        let (libraries, config) = (config.kms_libraries.clone(), Arc::clone(config));
+        let libraries = config.kms_libraries.clone();
+        let config = Arc::clone(config);
         let hsm_configs = move |seals: &SealStanzas| {
             let hsm_configs = seals.iter().filter_map(SealSettings::hsm);
             hsm_configs.map(|seal| hsm_config(seal, &config)).collect()
@@ -44,7 +45,9 @@ impl KmsPort {
             hsm_configs(&seals.borrow_and_update()),
             helper,
         ));
-        let (reloaded_keys, stop) = (Arc::clone(&keys), CancellationToken::new());
+
+        let reloaded_keys = Arc::clone(&keys);
+        let stop = CancellationToken::new();
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             while seals.changed().await.is_ok() {
                 reloaded_keys.reload(hsm_configs(&seals.borrow_and_update()));
@@ -69,6 +72,7 @@ impl Kms for KmsPort {
         let bundle = SealBundle::from_state(&self.raft.state())
             .map_err(|error| KmsError::Internal(format_chain(&error)))?;
         let seal = bundle.ok_or(KmsError::Sealed)?.config;
+
         let (token, name) = token_and_key_name(key);
         let public_key = self.keys.register(
             &token,
@@ -79,6 +83,7 @@ impl Kms for KmsPort {
             &seal,
         );
         let public_key = public_key.await.map_err(kms_error)?;
+
         Ok(KmsPublicKey {
             key_type: match public_key.key_type {
                 HsmKeyType::Rsa(bits) => KmsKeyType::Rsa(bits),

@@ -1,12 +1,10 @@
 //! A node's active keys, and how it follows the cluster's rotations while it serves.
 //!
-//! The wrapped keys are rows of the replicated state ([`bundle`]), so the log says from where on new ones hold. Every node looks
-//! at them again and again, and at once when it meets something that only newer keys explain: a value of an unknown term, a
-//! write that was refused because it was encrypted by an old one.
+//! The wrapped keys are rows of the replicated state ([`bundle`]), so the log determines the index from which new keys apply. Every node polls them periodically, and checks immediately when it finds evidence of newer keys: a value with an unknown key term, or a write that was rejected because it was encrypted with an old key.
 //!
 //! Invariants
 //! - A node never goes back to older keys, and never uses any that are not committed.
-//! - A node whose HSM does not open the newest keys has others answer its reads, and does not stay the leader.
+//! - A node whose HSM cannot decrypt the newest keys lets other nodes serve its reads, and does not stay the leader.
 
 pub(crate) mod adapters;
 pub(crate) mod bundle;
@@ -42,28 +40,35 @@ use self::{
 
 /// How long a request waits for newer keys.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// See the module's description.
+
+/// The decrypted keys that a core encrypts with. They are replaced when the cluster rotates them.
 pub(crate) struct NodeKeys {
     pub(crate) barrier: Arc<Barrier>,
     pub(crate) wrapper: Arc<SealWrapper>,
     raft: Raft,
-    /// What both work by.
+    /// Identifies the keys that `barrier` and `wrapper` use.
     in_use: watch::Sender<KeysInUse>,
-    /// The keyring's replication state, and how many keyrings with such a state have come before.
-    replication: ArcSwap<(Arc<ReplicationState>, u64)>,
-    /// Somebody waits for newer ones.
+    replication: ArcSwap<VersionedReplicationState>,
+    /// Notified when a request is waiting for newer keys.
     pub(crate) refresh_requested: Notify,
 }
 
+/// The replication state of the keyring in use.
+struct VersionedReplicationState {
+    state: Arc<ReplicationState>,
+    /// How often the keyring has been replaced by one that has a replication state.
+    generation: u64,
+}
+
 impl NodeKeys {
-    /// `keyring` is that of `bundle`, whose seal keys `hsm` has open.
+    /// `keyring` is the decrypted keyring of `bundle`, whose seal keys `hsm` has open.
     pub(crate) fn new(raft: Raft, keyring: Keyring, hsm: &Hsm, bundle: &SealBundle) -> Self {
         let in_use = keys_in_use(&keyring, bundle);
         Self {
-            replication: ArcSwap::from_pointee((
-                Arc::new(ReplicationState::or_fenced(&keyring)),
-                0,
-            )),
+            replication: ArcSwap::from_pointee(VersionedReplicationState {
+                state: Arc::new(ReplicationState::or_fenced(&keyring)),
+                generation: 0,
+            }),
             barrier: Arc::new(Barrier::new(keyring)),
             wrapper: Arc::new(SealWrapper::new(hsm.bound_to(&bundle.config))),
             raft,
@@ -72,22 +77,22 @@ impl NodeKeys {
         }
     }
 
-    /// What values are encrypted by from now on, or by something newer.
+    /// Identifies the current keys. Values encrypted after this call use these keys or newer ones.
     pub(crate) fn in_use(&self) -> KeysInUse {
         *self.in_use.borrow()
     }
 
-    /// As of [`NodeKeys::in_use`] or later.
+    /// Returns the replication state, which is at least as new as [`NodeKeys::in_use`].
     pub(crate) fn replication(&self) -> Arc<ReplicationState> {
-        Arc::clone(&self.replication.load().0)
+        Arc::clone(&self.replication.load().state)
     }
 
     /// See [`strongroom_core::ports::Barrier::dr_role`].
     pub(crate) fn dr_role(&self) -> DrRole {
-        let (state, generation) = &**self.replication.load();
+        let replication = self.replication.load();
         DrRole {
-            mode: state.mode,
-            generation: *generation,
+            mode: replication.state.mode,
+            generation: replication.generation,
         }
     }
 
@@ -101,33 +106,37 @@ impl NodeKeys {
         else {
             return Ok(());
         };
+
         let mut in_use = self.in_use.subscribe();
         self.refresh_requested.notify_one();
         let state = self.raft.state();
         let caught_up = async {
             tokio::select! {
                 _ = in_use.wait_for(|in_use| in_use.since >= stored_index) => {}
-                // These keys are not followed any more, and whatever uses them is superseded.
+                // After a restore, these keys are no longer updated, and whatever uses them is superseded.
                 _ = state.wait_for_restore(self.in_use().restores) => {}
             }
         };
+
         match tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await {
             Ok(()) => Ok(()),
             Err(_) => Err(BarrierError::HsmUnavailable(
-                "the cluster's keys were rotated, and this node's HSM has not decrypted the new keys yet"
+                "the cluster's keys were rotated, and this node's HSM has not decrypted the new \
+                 keys yet"
                     .to_owned(),
             )),
         }
     }
 
-    /// Works by `keyring`, that of `bundle`, from now on.
+    /// Switches to `keyring`, the decrypted keyring of `bundle`.
     pub(crate) fn replace(&self, keyring: Keyring, bundle: &SealBundle) {
         let in_use = keys_in_use(&keyring, bundle);
         let state = Arc::new(ReplicationState::or_fenced(&keyring));
         let generation = self.dr_role().generation + u64::from(!keyring.replication().is_empty());
         self.barrier.replace_keyring(keyring);
-        self.replication.store(Arc::new((state, generation)));
-        // Last: whoever has asked for it before may encrypt by either, and is refused.
+        self.replication
+            .store(Arc::new(VersionedReplicationState { state, generation }));
+        // Updated last: a write that read `in_use` before this may be encrypted with either keyring, and is rejected.
         self.in_use.send_replace(in_use);
     }
 }

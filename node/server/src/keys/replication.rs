@@ -1,6 +1,6 @@
 //! The cluster's DR replication state, which is stored as JSON in its keyring.
 //!
-//! So only the seal opens it, it stays with the cluster in a restore, and a change of it fails every write in flight.
+//! As a result, only the seal can decrypt it, it stays with the cluster in a restore, and changing it fails every write in flight.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 const NAME: &str = "replication state";
 
-/// The default is that of a cluster that does not replicate, and is stored as nothing.
+/// The cluster's role in DR replication, with its credentials. The default is that of a cluster that does not replicate, and is stored as zero bytes.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ReplicationState {
@@ -21,28 +21,27 @@ pub(crate) struct ReplicationState {
     pub(crate) set_id: String,
     /// 1 for the first primary; each promotion raises it.
     pub(crate) epoch: u64,
-    /// The epoch of a promotion that this cluster or its primary has heard of and not followed; 0: none. On a primary that has stepped
-    /// aside for a promotion that it has not heard of yet, its own epoch.
+    /// The epoch of a promotion that this cluster or its primary has learned of but not followed, or 0 if there is none. On a primary that has stepped aside for a promotion that it has not learned of yet, its own epoch.
     pub(crate) superseded_by: u64,
-    /// Of a primary, and of a demoted one until it gets a primary.
+    /// The replication CA. Set on a primary, and on a demoted primary until it gets a primary of its own.
     pub(crate) authority: Option<Authority>,
-    /// Of a secondary that has a primary.
+    /// Set on a secondary that has a primary.
     pub(crate) upstream: Option<Upstream>,
-    /// The primary before this cluster's promotion, until it has confirmed that.
+    /// The primary before this cluster's promotion, until it has acknowledged the promotion.
     pub(crate) former: Option<FormerPrimary>,
     /// SHA-256 of each DR operation token, the oldest first.
     pub(crate) operation_tokens: Vec<String>,
-    /// The private key for the next activation, PKCS#8 in base64; empty: none.
+    /// The private key for the next activation, as PKCS#8 in base64, or empty.
     pub(crate) pending_key: Secret,
 }
 
-/// The CA that secondaries connect under, and who they are. Certificates and keys are DER in base64.
+/// The CA that issues the secondaries' certificates, and the list of secondaries. Certificates and keys are DER in base64.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Authority {
     pub(crate) ca_certificate: String,
     pub(crate) ca_key: Secret,
-    /// `primary_cluster_addr` as the operator gave it.
+    /// `primary_cluster_addr` as the operator specified it.
     pub(crate) cluster_addr: String,
     pub(crate) secondaries: BTreeMap<String, KnownSecondary>,
 }
@@ -55,7 +54,7 @@ pub(crate) struct KnownSecondary {
     pub(crate) certificate: String,
     /// SHA-256 of the secret that it chose at its activation; empty before that.
     pub(crate) secret: String,
-    /// The end of the time for the activation, milliseconds since the Unix epoch.
+    /// When the activation token expires, in milliseconds since the Unix epoch.
     pub(crate) expires_ms: u64,
     pub(crate) allow_without_hsm: bool,
 }
@@ -75,12 +74,12 @@ pub(crate) struct Upstream {
     pub(crate) primary_id: String,
     /// Each is `host:port`.
     pub(crate) addresses: Vec<String>,
-    /// The operator has set `addresses`, so the primary's do not replace them.
+    /// Whether the operator has set `addresses`, in which case the primary's do not replace them.
     pub(crate) is_pinned: bool,
     pub(crate) ca_certificate: String,
     pub(crate) certificate: String,
     pub(crate) key: Secret,
-    /// Tells this cluster from anybody else who has seen the activation token.
+    /// Distinguishes this cluster from anyone else who has seen the activation token.
     pub(crate) secret: Secret,
 }
 
@@ -89,11 +88,12 @@ pub(crate) struct Upstream {
 #[serde(deny_unknown_fields)]
 pub(crate) struct FormerPrimary {
     pub(crate) upstream: Upstream,
-    /// When the attempts to reach it end, milliseconds since the Unix epoch.
+    /// When to stop trying to reach it, in milliseconds since the Unix epoch.
     pub(crate) until_ms: u64,
 }
 
 impl ReplicationState {
+    /// Parses the state that is stored in `keyring`.
     pub(crate) fn of(keyring: &Keyring) -> Result<Self, StorageError> {
         match keyring.replication() {
             [] => Ok(Self::default()),
@@ -101,7 +101,7 @@ impl ReplicationState {
         }
     }
 
-    /// As [`ReplicationState::of`]. A cluster whose state is unreadable counts as a secondary, which serves and changes nothing.
+    /// Like [`ReplicationState::of`], but a cluster whose state is unreadable counts as a secondary, which serves and changes nothing.
     pub(crate) fn or_fenced(keyring: &Keyring) -> Self {
         Self::of(keyring).unwrap_or_else(|error| {
             tracing::error!(%error, "this node serves no clients");

@@ -8,7 +8,7 @@ use strongroom_seal::hsm::{self, HsmConfig, Mechanism, OaepHash};
 use super::{cloud::CloudKmsKey, transit::TransitSealKey};
 use crate::process::hsm_helper;
 
-/// Begins to connect to those that are remote.
+/// Builds the seals of `seals`. A transit seal starts renewing its token in the background.
 pub fn build_seals(seals: &SealStanzas, config: &ServerConfig) -> Vec<hsm::NamedSeal> {
     let built = seals.iter_named().map(|named| hsm::NamedSeal {
         name: Some(named.name.clone()),

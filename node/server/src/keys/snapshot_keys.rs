@@ -1,6 +1,6 @@
-//! Collects a snapshot's unseal keys on a running node, after a restore was refused for lack of them.
+//! Collects a snapshot's unseal keys on a running node, after a restore was rejected because they were missing.
 //!
-//! Invariant: the node goes on working by the cluster's current unseal keys until a restore is committed.
+//! Invariant: the node keeps using the cluster's current unseal keys until a restore is committed.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -12,10 +12,10 @@ use zeroize::Zeroizing;
 
 use super::unseal_attempt::UnsealAttempt;
 
-/// How long after the refusal the node accepts them.
+/// How long after the rejected restore the node accepts the snapshot's unseal keys.
 const COLLECTION_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// See the module's description.
+/// The shares collected so far for a snapshot, if the node is waiting for any.
 #[derive(Default)]
 pub(crate) struct SnapshotUnsealKeys(Mutex<Option<SnapshotUnsealAttempt>>);
 
@@ -25,17 +25,17 @@ struct SnapshotUnsealAttempt {
     attempt: UnsealAttempt,
 }
 
-/// What a share has led to.
+/// The result of adding a share.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SnapshotUnsealProgress {
     Incomplete,
     Accepted,
-    /// Enough shares were given, and they do not open the snapshot.
+    /// The threshold was reached, but the shares do not decrypt the snapshot.
     Invalid,
 }
 
 impl SnapshotUnsealKeys {
-    /// Accepts the unseal keys of `config` from now on. Shares that were given for it already are kept.
+    /// Starts accepting the unseal keys of `config`. Shares that were already provided for it are kept.
     pub(crate) fn request(&self, config: &SealConfig) {
         let mut pending = self.lock_pending();
         let previous = pending.take().filter(|existing| existing.config == *config);
@@ -48,7 +48,7 @@ impl SnapshotUnsealKeys {
         });
     }
 
-    /// The number of shares that were given and that are needed; `None`: none are awaited.
+    /// Returns the number of shares provided and the threshold, or `None` if no shares are expected.
     pub(crate) fn progress(&self) -> Option<(usize, u8)> {
         let pending = self.lock_pending();
         let pending = pending.as_ref()?;
@@ -58,7 +58,7 @@ impl SnapshotUnsealKeys {
         ))
     }
 
-    /// Takes a share, and passes the complete key to `hsm`. `None`: none are awaited.
+    /// Adds a share, and passes the key to `hsm` when it is complete. Returns `None` if no shares are expected.
     pub(crate) fn add_share(
         &self,
         hsm: &Hsm,
@@ -78,7 +78,7 @@ impl SnapshotUnsealKeys {
         Some(SnapshotUnsealProgress::Accepted)
     }
 
-    /// Forgets the shares that were given. `None`: none are awaited.
+    /// Discards the shares provided so far. Returns `None` if no shares are expected.
     pub(crate) fn reset(&self) -> Option<SnapshotUnsealProgress> {
         self.lock_pending().as_mut()?.attempt = UnsealAttempt::default();
         Some(SnapshotUnsealProgress::Incomplete)

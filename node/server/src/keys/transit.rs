@@ -1,10 +1,8 @@
-//! The seal key's keeper for `seal "transit"`: another cluster encrypts and decrypts it.
-//!
-//! In: the settings. Out: a [`RemoteKey`], and a token that is renewed as long as the node runs.
+//! The [`RemoteKey`] of `seal "transit"`: another cluster encrypts and decrypts the seal key. The token for that cluster is renewed as long as the node runs.
 //!
 //! Invariants
-//! - The other cluster is needed to unseal, and not while a node runs: its keys are in memory then.
-//! - Each request ends within [`REQUEST_TIMEOUT`]; who asks tries again.
+//! - The other cluster is needed to unseal, but not while a node runs, because its keys are in memory then.
+//! - Each request ends within [`REQUEST_TIMEOUT`]; the caller retries.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,32 +24,46 @@ use zeroize::Zeroizing;
 use crate::process::jittered;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between attempts to renew the token while that fails.
+/// The delay before retrying a failed token renewal.
 const RENEW_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Longest wait before the token is looked at again.
+/// The longest time between two renewals of the token.
 const MAX_RENEW_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// See the module's description.
-pub struct TransitSealKey(Arc<TransitSealConfig>, Option<JoinHandle<()>>);
+/// A key in another cluster's transit engine that encrypts and decrypts the seal key.
+pub struct TransitSealKey {
+    settings: Arc<TransitSealConfig>,
+    /// The task that renews the token.
+    renewal: Option<JoinHandle<()>>,
+}
 
 impl Drop for TransitSealKey {
     fn drop(&mut self) {
-        self.1.iter().for_each(JoinHandle::abort);
+        if let Some(renewal) = &self.renewal {
+            renewal.abort();
+        }
     }
 }
 
 impl TransitSealKey {
-    /// Has the token renewed from now on, if that is wanted.
+    /// Creates the key, and starts renewing the token if `settings` enable that.
     pub fn start(settings: &Arc<TransitSealConfig>) -> Self {
-        let renewal = settings
-            .renews_token
-            .then(|| tokio::spawn(renew_token_loop(Arc::clone(settings))));
-        Self(Arc::clone(settings), renewal)
+        let renewal = if settings.renews_token {
+            Some(tokio::spawn(renew_token_loop(Arc::clone(settings))))
+        } else {
+            None
+        };
+        Self {
+            settings: Arc::clone(settings),
+            renewal,
+        }
     }
 
-    /// For a few requests, which leave the token as it is.
+    /// Creates a key for a few requests. It does not renew the token.
     pub fn without_renewal(settings: &Arc<TransitSealConfig>) -> Self {
-        Self(Arc::clone(settings), None)
+        Self {
+            settings: Arc::clone(settings),
+            renewal: None,
+        }
     }
 
     async fn call(&self, operation: &str, field: &str, text: &str) -> Result<Value, HsmError> {
@@ -59,12 +71,12 @@ impl TransitSealKey {
             mount_path,
             key_name,
             ..
-        } = &*self.0;
+        } = &*self.settings;
         let body = Zeroizing::new(json!({ field: text }).to_string());
         let path = format!("{mount_path}/{operation}/{key_name}");
-        let response = send(&self.0, Method::PUT, &path, body).await;
+        let response = send(&self.settings, Method::PUT, &path, body).await;
         response.map_err(|error| match error {
-            // The server works, and its key of this name does not decrypt the cluster's ciphertext.
+            // The server works, but its key of this name does not decrypt the cluster's ciphertext.
             TransitRequestError::BadRequest(reason) if operation == "decrypt" => {
                 HsmError::Misconfigured {
                     why: key_server_error(&reason).to_string(),
@@ -79,14 +91,14 @@ impl TransitSealKey {
 
 #[async_trait]
 impl RemoteKey for TransitSealKey {
-    /// Without the address: nodes may reach the other cluster in different ways.
+    /// The name omits the address, because nodes may reach the other cluster in different ways.
     fn name(&self) -> String {
         let TransitSealConfig {
             namespace,
             mount_path,
             key_name,
             ..
-        } = &*self.0;
+        } = &*self.settings;
         let namespace = namespace.trim_matches('/');
         let slash = if namespace.is_empty() { "" } else { "/" };
         format!("{namespace}{slash}{mount_path}/keys/{key_name}")
@@ -126,7 +138,7 @@ fn key_server_error(reason: &str) -> HsmError {
     }
 }
 
-/// Why a request failed; the texts are for a person.
+/// The reason that a request failed. The texts are for operators.
 #[derive(Debug, thiserror::Error)]
 enum TransitRequestError {
     /// Status 400.
@@ -136,7 +148,7 @@ enum TransitRequestError {
     Failed(String),
 }
 
-/// One request.
+/// Sends a request to the other cluster, and returns the JSON body of a successful response.
 async fn send(
     settings: &TransitSealConfig,
     method: Method,
@@ -151,6 +163,7 @@ async fn send(
         max_retries: 1,
     });
     client.set_proxies(OutboundProxies::from_process_env());
+
     let mut headers = HeaderMap::new();
     let token = settings.token.read().map_err(failed)?;
     let mut token = HeaderValue::from_str(&token).map_err(|_| {
@@ -166,6 +179,7 @@ async fn send(
         })?;
         headers.insert(HeaderName::from_static("x-vault-namespace"), namespace);
     }
+
     let url = format!("{}/v1/{path}", settings.address);
     let body = Bytes::from_owner(Zeroizing::new(body.as_bytes().to_vec()));
     let response = client.send(&method, &url, &headers, &body).await;
@@ -175,6 +189,7 @@ async fn send(
     if status.is_success() {
         return Ok(parsed);
     }
+
     let errors = parsed.get("errors").and_then(Value::as_array);
     let errors: Vec<&str> = errors
         .into_iter()
@@ -193,7 +208,7 @@ async fn send(
     })
 }
 
-/// Renews the token when half of its time has passed. Runs as long as the seal is in use.
+/// Renews the token when half of its TTL has passed. Runs as long as the seal is in use.
 async fn renew_token_loop(settings: Arc<TransitSealConfig>) {
     let mut last_reason = String::new();
     loop {
@@ -202,11 +217,11 @@ async fn renew_token_loop(settings: Arc<TransitSealConfig>) {
                 last_reason.clear();
                 Duration::from_secs(seconds.div_ceil(2)).min(MAX_RENEW_INTERVAL)
             }
-            // It has no end, or cannot be renewed: that has been said.
+            // The token never expires, or is not renewable, which `renew_token` has logged.
             Ok(None) => return,
             Err(error) => {
                 let reason = error.to_string();
-                // Once per cause, or it fills the log.
+                // Log each cause only once, to avoid flooding the log.
                 if reason != last_reason {
                     tracing::warn!("the token of seal \"transit\" was not renewed: {reason}");
                     last_reason = reason;
@@ -218,7 +233,7 @@ async fn renew_token_loop(settings: Arc<TransitSealConfig>) {
     }
 }
 
-/// Gives the token's new time to live in seconds; `None` if there is nothing to renew.
+/// Renews the token, and returns its new TTL in seconds, or `None` if there is nothing to renew.
 async fn renew_token(settings: &TransitSealConfig) -> Result<Option<u64>, TransitRequestError> {
     let no_body = Zeroizing::default();
     let lookup = send(settings, Method::GET, "auth/token/lookup-self", no_body).await?;
@@ -234,6 +249,7 @@ async fn renew_token(settings: &TransitSealConfig) -> Result<Option<u64>, Transi
         );
         return Ok(None);
     }
+
     let empty_object = Zeroizing::new("{}".to_owned());
     let response = send(settings, Method::PUT, "auth/token/renew-self", empty_object).await?;
     let lease = response.pointer("/auth/lease_duration");

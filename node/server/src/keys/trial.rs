@@ -1,28 +1,28 @@
-//! One trial of whether this node could unseal itself now.
+//! Tests whether this node could unseal itself now.
 
 use strongroom_base::errors::format_chain;
 use strongroom_seal::hsm::{Hsm, HsmError};
 
 use super::bundle::{OpenKeyringError, SealBundle};
 
-/// Why a node could not unseal itself.
+/// The reason that a node could not unseal itself.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UnsealTrialError {
-    /// The seal responds, and does not decrypt the keys.
+    /// The seal responds, but does not decrypt the keys.
     #[error("{0}")]
     FailedProof(String),
-    /// An outage, or an HSM that refuses all calls by itself.
+    /// The seal is unavailable, or is an HSM that already rejects all calls on its own.
     #[error("{0}")]
     Inconclusive(String),
 }
 
-/// Why this node could not unseal itself now; `None`: it could.
+/// Returns the reason that this node could not unseal itself now, or `None` if it could.
 pub(crate) async fn unseal_failure_reason(hsm: &Hsm, bundle: &SealBundle) -> Option<String> {
     let outcome = try_unseal(hsm, bundle).await;
     outcome.err().map(|error| error.to_string())
 }
 
-/// Has the seal open the wrapped keys, as at a start.
+/// Decrypts the wrapped keys with the seal, as at startup.
 pub(crate) async fn try_unseal(hsm: &Hsm, bundle: &SealBundle) -> Result<(), UnsealTrialError> {
     let config = &bundle.config;
     if hsm.has_break_glass_key(config) {
@@ -30,6 +30,7 @@ pub(crate) async fn try_unseal(hsm: &Hsm, bundle: &SealBundle) -> Result<(), Uns
             "break_glass is set".to_owned(),
         ));
     }
+
     if let Err(error) = hsm.try_any_seal(config).await {
         let has_hsm = config.active_parts().any(|part| part.kept.is_none());
         return Err(
@@ -40,6 +41,7 @@ pub(crate) async fn try_unseal(hsm: &Hsm, bundle: &SealBundle) -> Result<(), Uns
             },
         );
     }
+
     bundle
         .verify_decrypts(hsm)
         .await

@@ -1,25 +1,26 @@
-//! The unseal keys that operators have given to this node so far.
+//! The unseal keys that operators have provided to this node so far.
 
 use strongroom_seal::constant_time_eq;
 use tokio::sync::Mutex;
 use zeroize::Zeroizing;
 
-/// The shares that have been given so far.
+/// The node's unseal attempt, shared between requests.
 #[derive(Default)]
 pub(crate) struct SharedUnsealAttempt(pub(crate) Mutex<UnsealAttempt>);
 
+/// The shares that have been provided so far.
 #[derive(Default)]
 pub(crate) struct UnsealAttempt {
-    /// Names the attempt; empty: there is none. Not secret.
+    /// Identifies the attempt; empty if none is in progress. Not secret.
     nonce: String,
-    /// Different ones, fewer than are needed.
+    /// Distinct shares, fewer than the threshold.
     shares: Vec<Zeroizing<Vec<u8>>>,
 }
 
 impl SharedUnsealAttempt {
-    /// For `seal-status`: how many shares there are, and the attempt's name.
+    /// Returns the number of shares and the attempt's nonce, for `seal-status`.
     pub(crate) fn progress(&self) -> (u32, String) {
-        // Held by who adds the last share: he has not said yet what has come of it.
+        // The request that adds the last share holds the lock until it has the result.
         self.0.try_lock().map_or_else(
             |_| (0, String::new()),
             |attempt| {
@@ -36,7 +37,7 @@ impl UnsealAttempt {
         self.shares.len()
     }
 
-    /// Takes a share; gives all when there are enough.
+    /// Adds a share, ignoring a duplicate. At the threshold, returns all shares and resets the attempt.
     pub(crate) fn add_share(
         &mut self,
         share: Zeroizing<Vec<u8>>,
@@ -50,7 +51,9 @@ impl UnsealAttempt {
             self.nonce = uuid::Uuid::new_v4().to_string();
         }
         self.shares.push(share);
-        let is_enough = self.shares.len() >= usize::from(threshold);
-        is_enough.then(|| std::mem::take(self).shares)
+        if self.shares.len() < usize::from(threshold) {
+            return None;
+        }
+        Some(std::mem::take(self).shares)
     }
 }

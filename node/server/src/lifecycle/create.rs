@@ -27,13 +27,14 @@ use crate::{
     shared::{NodePhase, SNAPSHOT_NEEDS_UNSEAL_KEYS, SharedNodeState},
 };
 
-/// How long the answer to an init waits for the node to serve; the keys exist by then, so it is given in any case.
+/// How long the response to an init waits for the node to serve. The keys exist by then, so the response is sent in any case.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Recovery keys and root token are given out once.
-pub(crate) const INIT_RESPONSE_LOST: &str = "the client disconnected before it received the initialization response, so the recovery keys and root \
-    token are lost; wipe the data directory and initialize again";
+/// Logged if the response cannot be delivered: the recovery keys and the root token are returned only once.
+pub(crate) const INIT_RESPONSE_LOST: &str = "the client disconnected before it received the \
+    initialization response, so the recovery keys and root token are lost; wipe the data directory \
+    and initialize again";
 
-/// Carries out an init.
+/// Executes an init request.
 pub(crate) async fn initialize(
     shared: &SharedNodeState,
     retry_join: &[RetryJoin],
@@ -47,6 +48,7 @@ pub(crate) async fn initialize(
         allowed.map_err(InitError::BadRequest)?;
     }
     init::await_entropy(&shared.config, &shared.hsm).await?;
+
     let populate = async |bootstrap_node: &BootstrapNode| {
         let existing_bundle = bootstrap_node
             .committed_bundle()
@@ -59,15 +61,16 @@ pub(crate) async fn initialize(
             .await
     };
     let created = create_cluster(shared, retry_join, populate, |error| error).await;
+
     match &created {
-        // Whoever has unseal keys shall show that they work.
+        // Lock the seal, so that the holders of unseal keys must show that the keys work.
         Ok((_, node)) => _ = shared.hsm.lock(&node.bundle.config),
         Err(_) => shared.hsm.clear_operator_keys(),
     }
     created
 }
 
-/// The checks of [`restore`]. If the snapshot needs unseal keys, the node accepts them afterwards.
+/// Runs the checks of [`restore`]. If the snapshot needs unseal keys, the node accepts them afterwards.
 pub(crate) async fn check_snapshot(
     shared: &SharedNodeState,
     candidate: &RestoreCandidate,
@@ -83,14 +86,18 @@ pub(crate) async fn check_snapshot(
             SNAPSHOT_NEEDS_UNSEAL_KEYS.to_owned(),
         ));
     }
-    let was_waiting = matches!(&**shared.phase.load(), NodePhase::Joining { reason, .. } if reason == SNAPSHOT_NEEDS_UNSEAL_KEYS);
+
+    let was_waiting = matches!(
+        &**shared.phase.load(),
+        NodePhase::Joining { reason, .. } if reason == SNAPSHOT_NEEDS_UNSEAL_KEYS
+    );
     if was_waiting && options.verify_only {
         shared.set_phase(NodePhase::Uninitialized { reason: None });
     }
     checks::check_on_empty_node(&shared.prover(), candidate, options).await
 }
 
-/// Makes a new cluster of a snapshot, as an init makes one of nothing: cut off at any point, it can be done again.
+/// Creates a new cluster from a snapshot. Like an init, it can be repeated after an interruption at any point.
 pub(crate) async fn restore(
     shared: &SharedNodeState,
     retry_join: &[RetryJoin],
@@ -102,7 +109,7 @@ pub(crate) async fn restore(
     let populate = async |bootstrap_node: &BootstrapNode| {
         let bundle = bootstrap_node.restore(&hsm, candidate, id).await?;
         if let Err(error) = shared.hsm.open_restored(&bundle.config).await {
-            // Unsealing tries again.
+            // Unsealing retries this.
             tracing::warn!(error = %format_chain(&error), "decrypting the keys of the restored data failed");
         }
         Ok((report, bundle))
@@ -118,7 +125,7 @@ pub(crate) async fn restore(
     create_cluster(shared, retry_join, populate, map_error).await
 }
 
-/// Founds a cluster whose only member is this node and whose keys and data `make` puts in.
+/// Creates a cluster whose only member is this node. `populate` writes its keys and data.
 async fn create_cluster<T, E>(
     shared: &SharedNodeState,
     retry_join: &[RetryJoin],
@@ -130,6 +137,7 @@ async fn create_cluster<T, E>(
         .ensure_no_other_cluster(retry_join)
         .await
         .map_err(&map_error)?;
+
     let dir = &shared.config.storage.path;
     let bootstrap_node = init::bootstrap(&shared.config, dir)
         .await
@@ -138,6 +146,7 @@ async fn create_cluster<T, E>(
     let created = populate(&bootstrap_node).await;
     bootstrap_node.close().await;
     let (result, bundle) = created?;
+
     bundle
         .save(dir)
         .map_err(|error| map_error(InitError::Failed(format_chain(&error))))?;
@@ -150,10 +159,9 @@ async fn create_cluster<T, E>(
     Ok((result, node))
 }
 
-/// Says to other nodes that this one makes a cluster, until it is dropped; for ever, once it has succeeded.
+/// Announces to other nodes that this one is creating a cluster: until the guard is dropped, or permanently after a success.
 ///
-/// Two nodes that know each other never both go on: each says so before it asks, so of two that ask at about the same
-/// time at least one hears of the other. It may be both, and then neither goes on.
+/// Two nodes that know each other never both proceed. Each announces itself before it queries the other, so if both query at about the same time, at least one sees the other. If both do, neither proceeds.
 struct ClusterCreationGuard<'a> {
     shared: &'a SharedNodeState,
     attempt_id: String,
@@ -175,7 +183,7 @@ impl<'a> ClusterCreationGuard<'a> {
         })
     }
 
-    /// Refuses when a node of `configured` belongs to a cluster, which this one is about to join, or makes one.
+    /// Fails if a node of `retry_join` belongs to a cluster, which this node is about to join, or is creating one.
     async fn ensure_no_other_cluster(&self, retry_join: &[RetryJoin]) -> Result<(), InitError> {
         let mut targets = Vec::new();
         for stanza in retry_join {
@@ -185,17 +193,19 @@ impl<'a> ClusterCreationGuard<'a> {
                 ))
             })?);
         }
+
         let queries = targets.iter().map(join::query_init_state);
         let states = futures_util::future::join_all(queries).await;
         if states.contains(&PeerInitState::Initialized) {
             return Err(InitError::AlreadyInitialized);
         }
-        let mut queries = states.iter().zip(&targets);
-        if let Some((_, target)) = queries.find(|(state, _)| **state == PeerInitState::Starting) {
+        let mut peers = states.iter().zip(&targets);
+        if let Some((_, target)) = peers.find(|(state, _)| **state == PeerInitState::Starting) {
             return Err(InitError::Undecided(target.address.clone()));
         }
+
         let competitor = states.iter().zip(&targets).find(|(state, _)| {
-            // This node itself may be behind an address of the list, a load balancer's for one.
+            // An address in the list, such as a load balancer's, may lead to this node itself.
             matches!(state, PeerInitState::Initializing(attempt) if *attempt != self.attempt_id)
         });
         match competitor {
@@ -217,9 +227,9 @@ impl Drop for ClusterCreationGuard<'_> {
     }
 }
 
-/// Replies to the init or restore request: as soon as it serves, or after [`READY_TIMEOUT`] whatever keeps it from serving,
-/// since what was made is there by then. `None`: none was made, and the caller has been told. `lost`: for the log, if
-/// nobody waits any more for what was made.
+/// Replies to the init or restore request as soon as the node serves, or after [`READY_TIMEOUT`] in any case, since the cluster exists by then. `lost_message` is logged if the client no longer waits for the result.
+///
+/// Returns the next stage, or `None` if no cluster was created and the error was sent to the client.
 pub(crate) fn reply_when_ready<T: Send + 'static, E: std::error::Error + Send + 'static>(
     shared: &Arc<SharedNodeState>,
     created: Result<(T, SealedNode), E>,
@@ -242,14 +252,14 @@ pub(crate) fn reply_when_ready<T: Send + 'static, E: std::error::Error + Send + 
         }
         Err(error) => {
             tracing::warn!(error = %format_chain(&error), "initialization failed");
-            // Nobody to tell if the caller has gone away.
+            // The client may have disconnected.
             let _ = reply.send(Err(error));
             None
         }
     }
 }
 
-/// Waits until this node leads and serves, or until `deadline`; not at all if operators have to unseal it first.
+/// Waits until this node is the leader and serves, or until `deadline`. Does not wait if operators have to unseal the node first.
 async fn wait_until_serving(shared: &SharedNodeState, deadline: Instant) {
     let is_serving = || {
         shared.unsealed().is_some_and(|unsealed| {

@@ -1,4 +1,4 @@
-//! The tasks that an unsealed node cannot do without.
+//! Runs the tasks without which an unsealed node must not continue.
 
 use std::panic::AssertUnwindSafe;
 
@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 /// Runs tasks until a token is cancelled, and reports a panic of any of them.
 pub(super) struct CriticalTasks {
     stop: CancellationToken,
-    /// The task that has panicked.
+    /// The name of the task that has panicked.
     panicked: watch::Sender<Option<&'static str>>,
 }
 
@@ -21,7 +21,7 @@ impl CriticalTasks {
         }
     }
 
-    /// Runs `task`; its panic ends the node ([`CriticalTasks::panicked`]).
+    /// Runs `task`. If it panics, the node stops ([`CriticalTasks::panicked`]).
     pub(super) fn spawn(
         &self,
         name: &'static str,
@@ -32,10 +32,11 @@ impl CriticalTasks {
     }
 
     fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) {
-        let (panicked, stop) = (self.panicked.clone(), self.stop.clone());
+        let panicked = self.panicked.clone();
+        let stop = self.stop.clone();
         tokio::spawn(async move {
             let guarded = AssertUnwindSafe(task).catch_unwind();
-            // The panic's own text went to standard error.
+            // The panic message has already been printed to standard error.
             if let Some(Err(_panic)) = stop.run_until_cancelled(guarded).await {
                 panicked.send_replace(Some(name));
             }
@@ -50,7 +51,7 @@ impl CriticalTasks {
                 return name;
             }
             if panicked.changed().await.is_err() {
-                // The sender is in `self`.
+                // Unreachable, because `self` owns the sender.
                 std::future::pending().await
             }
         }

@@ -1,7 +1,6 @@
-//! What makes a server ready to be tried out: `server -dev`.
+//! Prepares a development server (`server -dev`).
 //!
-//! In: a node that has just started, with an empty data directory. Out: a cluster of one that serves, with a root token that is
-//! known and a mount for secrets.
+//! It turns a node that has just started with an empty data directory into a serving single-node cluster, with a known root token and a KV mount at `secret/`.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -19,17 +18,17 @@ use zeroize::Zeroizing;
 use super::stage::FatalError;
 use crate::{port::NodePort, shared::SharedNodeState};
 
-/// What is wanted of a development server.
+/// The options of a development server.
 pub struct DevServerOptions<'a> {
     /// The root token; one is generated when absent.
     pub root_token: Option<Zeroizing<String>>,
     /// Version of the key-value engine at `secret/`.
     pub kv_version: &'static str,
-    /// Told the root token and the recovery key as soon as the server can be used.
+    /// Called with the root token and the recovery key as soon as the server is ready.
     pub on_ready: Box<dyn FnOnce(&InitResult) + 'a>,
 }
 
-/// Prepares a development server, if it is one. Ends only when that fails.
+/// Prepares the server if `development` is set. Resolves only if that fails.
 pub(crate) async fn prepare(
     shared: &Arc<SharedNodeState>,
     development: Option<DevServerOptions<'_>>,
@@ -65,7 +64,7 @@ async fn initialize_and_mount(
     Ok(())
 }
 
-/// As any client would.
+/// Mounts the KV engine at `secret/` through the API, as a client would.
 async fn mount_secret(
     shared: &Arc<SharedNodeState>,
     token: &str,
@@ -76,6 +75,7 @@ async fn mount_secret(
         ..HttpSettings::default()
     };
     let api = Service::client_api(Arc::new(NodePort(Arc::clone(shared))), settings);
+
     let mount = json!({
         "type": "kv",
         "description": "key/value secret storage",
@@ -85,6 +85,7 @@ async fn mount_secret(
         .header("x-vault-token", token)
         .body(Full::new(Bytes::from(mount.to_string())))
         .map_err(|error| error.to_string())?;
+
     let client = ApiConnection::new(Ipv4Addr::LOCALHOST.into(), None);
     let response = api.handle(request, &client).await;
     if response.status().is_success() {

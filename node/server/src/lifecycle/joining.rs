@@ -15,33 +15,43 @@ use crate::{
     shared::{NodePhase, SharedNodeState},
 };
 
-/// Nodes to join that are tried in turn: each that does not answer costs seconds of a round.
+/// The maximum number of nodes that are tried in turn. Each one that does not respond adds seconds to a round.
 const MAX_TARGETS: usize = 16;
-/// For `seal-status`.
+/// The reason that `seal-status` reports.
 pub(crate) const WAITING_FOR_UNSEAL_KEYS: &str =
     "the node is waiting for unseal keys (`operator unseal`)";
 
-/// There is a cluster to join, and only its operators can let this node prove that it may.
+/// A `retry_join` stanza, or a node from a join request, that is tried in every round.
+pub(crate) struct RetryTarget {
+    pub(crate) stanza: RetryJoin,
+    /// Whether this node joins as a non-voter.
+    pub(crate) non_voter: bool,
+}
+
+/// Enters the phase in which the node has found a cluster, but needs that cluster's unseal keys to authenticate.
 pub(crate) fn wait_for_unseal_keys(shared: &SharedNodeState, config: SealConfig) {
     let reason = WAITING_FOR_UNSEAL_KEYS.to_owned();
-    if !matches!(&**shared.phase.load(), NodePhase::Joining { config: current, .. } if *current == config)
-    {
+    let is_already_waiting = matches!(
+        &**shared.phase.load(),
+        NodePhase::Joining { config: current, .. } if *current == config
+    );
+    if !is_already_waiting {
         tracing::info!("found a cluster to join; {WAITING_FOR_UNSEAL_KEYS}");
     }
     shared.set_phase(NodePhase::Joining { config, reason });
 }
 
-/// The first target that gives a challenge; waits for ever when there is none to try.
+/// Tries each target once, and returns the first challenge. Never resolves if there are no targets.
 pub(crate) async fn join_round(
     shared: &SharedNodeState,
-    targets: &[(RetryJoin, bool)],
+    targets: &[RetryTarget],
 ) -> Result<ChallengeOutcome, JoinError> {
     if targets.is_empty() {
         return std::future::pending().await;
     }
     tokio::time::sleep(jittered(JOIN_RETRY_DELAY)).await;
     let mut last_error = None;
-    for (stanza, non_voter) in targets {
+    for RetryTarget { stanza, non_voter } in targets {
         match first_challenge(shared, stanza, *non_voter).await {
             Ok(outcome) => return Ok(outcome),
             Err(error) => last_error = Some(error),
@@ -50,7 +60,7 @@ pub(crate) async fn join_round(
     Err(last_error.unwrap_or_else(|| JoinError::Failed("no node to join".to_owned())))
 }
 
-/// Tries the nodes of one stanza. The error has every node's reason: the last alone may be this node's own.
+/// Tries the nodes of one stanza. The error has every node's reason, because the last one alone may come from this node itself.
 async fn first_challenge(
     shared: &SharedNodeState,
     stanza: &RetryJoin,
@@ -72,17 +82,16 @@ async fn first_challenge(
     Err(combined.unwrap_or_else(|| JoinError::Unavailable("auto_join found no nodes".to_owned())))
 }
 
-/// A join asked for through the API. With `retry` the target joins the list and the caller gets `false` at once. `None`: it joins as
-/// soon as operators have unsealed this node.
+/// Handles a join request from the API. With `retry`, the target is added to `retry_targets` and the caller gets `false` immediately. Returns `None` if the node will join as soon as operators have unsealed it.
 pub(crate) async fn handle_join_request(
     shared: &SharedNodeState,
     request: JoinRequest,
     reply: oneshot::Sender<Result<bool, JoinError>>,
-    retry_targets: &mut Vec<(RetryJoin, bool)>,
+    retry_targets: &mut Vec<RetryTarget>,
 ) -> Option<Result<(RaftIdentity, SealBundle), JoinError>> {
     let retry = request.retry;
     let respond = |reply: oneshot::Sender<_>, result| {
-        // The caller may have gone away; the join stands all the same.
+        // The caller may have disconnected, which does not undo the join.
         let _ = reply.send(result);
     };
     let non_voter = request.non_voter;
@@ -94,23 +103,28 @@ pub(crate) async fn handle_join_request(
             return Some(Err(error_copy));
         }
     };
+
     if retry {
         let is_listed = retry_targets
             .iter()
-            .any(|(other, _)| other.target.matches_url(&target.address));
+            .any(|other| other.stanza.target.matches_url(&target.address));
         if !is_listed && retry_targets.len() >= MAX_TARGETS {
             let reason = format!("already trying to join {MAX_TARGETS} nodes, which is the limit");
             respond(reply, Err(JoinError::BadRequest(reason.clone())));
             return Some(Err(JoinError::BadRequest(reason)));
         }
         if !is_listed {
-            retry_targets.push((target.into(), non_voter));
+            retry_targets.push(RetryTarget {
+                stanza: target.into(),
+                non_voter,
+            });
         }
         respond(reply, Ok(false));
         return Some(Err(JoinError::Unavailable(
             "the requested node has not been contacted yet".to_owned(),
         )));
     }
+
     let outcome =
         join::fetch_challenge(&shared.config, &shared.hsm, target.clone(), non_voter).await;
     let joined = match outcome {
@@ -119,15 +133,20 @@ pub(crate) async fn handle_join_request(
         }
         Ok(ChallengeOutcome::NeedsUnsealKeys(config)) => {
             wait_for_unseal_keys(shared, config);
-            // What the operator has named last is what he means.
-            retry_targets.retain(|(other, _)| !other.target.matches_url(&target.address));
-            retry_targets.insert(0, (target.into(), non_voter));
+            // The target that the operator named last is tried first.
+            retry_targets.retain(|other| !other.stanza.target.matches_url(&target.address));
+            let newest = RetryTarget {
+                stanza: target.into(),
+                non_voter,
+            };
+            retry_targets.insert(0, newest);
             retry_targets.truncate(MAX_TARGETS);
             respond(reply, Ok(true));
             return None;
         }
         Err(error) => Err(error),
     };
+
     Some(match joined {
         Ok(membership) => {
             respond(reply, Ok(true));
@@ -144,7 +163,9 @@ pub(crate) async fn handle_join_request(
 fn target_from_request(request: JoinRequest) -> Result<JoinTarget, JoinError> {
     if !request.auto_join.is_empty() {
         return Err(JoinError::BadRequest(
-            "auto_join is supported only in the configuration file; specify a node in leader_api_addr".to_owned(),
+            "auto_join is supported only in the configuration file; specify a node in \
+             leader_api_addr"
+                .to_owned(),
         ));
     }
     if request.leader_api_addr.is_empty() {
@@ -172,7 +193,7 @@ pub(crate) fn configured_targets(shared: &SharedNodeState) -> Result<Vec<RetryJo
         .storage
         .retry_join
         .iter()
-        // One configuration for all nodes names the node itself too.
+        // A configuration that all nodes share also names this node.
         .filter(|stanza| !stanza.target.matches_url(api_addr))
         .map(|stanza| {
             let tls =

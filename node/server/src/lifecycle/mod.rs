@@ -1,16 +1,12 @@
-//! A node's life: empty → (init | join) → sealed → unsealed → (sealed by request →) stopped, driven by one task.
+//! A node's lifecycle: empty → (init | join) → sealed → unsealed → (sealed by request →) stopped, driven by one task.
 //!
-//! What kind of seal there is, is the business of the handle to it ([`Hsm`](strongroom_seal::hsm::Hsm)): one that operators open is
-//! not there before they have, as an HSM is not before it is connected.
+//! The seal's handle ([`Hsm`](strongroom_seal::hsm::Hsm)) hides the type of seal: a seal that operators open is unavailable until they have done so, just as an HSM is unavailable until it is connected.
 //!
-//! In: the data directory, the HSM's health, orders from the API (init, join), the stop signal. Out: the phase that the
-//! API answers by.
+//! The task acts on the data directory, the HSM's health, requests from the API (init, join) and the stop signal. It publishes the phase that determines the API's responses.
 //!
 //! Invariants
-//! - Only this task changes the phase, starts or stops Raft, or writes the identity; and the bundle too, but for new keys
-//!   that a restore brings ([`serving`](crate::tasks::serving)).
-//! - Every failure but a broken data directory or a fatal storage error is waited out with back-off: the listener stays
-//!   up, `seal-status` says why, nothing needs a person when the cause goes away.
+//! - Only this task changes the phase, starts or stops Raft, or writes the identity. The same holds for the bundle, except for new keys from a restore ([`serving`](crate::tasks::serving)).
+//! - Every failure except a broken data directory or a fatal storage error is retried with backoff: the listener stays up, `seal-status` reports the reason, and no operator is needed when the cause goes away.
 //! - Before unseal no connection to a peer is made or accepted.
 
 pub(crate) mod create;
@@ -27,7 +23,7 @@ use std::{
 };
 
 use strongroom_base::errors::format_chain;
-use strongroom_core::ports::{InitError, SnapshotError};
+use strongroom_core::ports::{InitError, JoinError, SnapshotError};
 use strongroom_raft::RaftIdentity;
 use strongroom_seal::{hsm::SealHealth, keyring::Keyring};
 use tokio::sync::mpsc;
@@ -36,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 use self::{
     create::{INIT_RESPONSE_LOST, initialize, reply_when_ready, restore},
     joining::{
-        WAITING_FOR_UNSEAL_KEYS, configured_targets, handle_join_request, join_round,
+        RetryTarget, WAITING_FOR_UNSEAL_KEYS, configured_targets, handle_join_request, join_round,
         wait_for_unseal_keys,
     },
     stage::{FatalError, LifecycleStage, NodeStartError, SealedNode},
@@ -55,12 +51,13 @@ use crate::{
     tasks::feature_level,
 };
 
-/// First and longest pause between attempts to unseal or to join.
+/// The initial and the maximum delay between attempts to unseal or to join.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(200);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Pause between rounds over the `retry_join` targets.
+/// The delay between rounds over the `retry_join` targets.
 pub(crate) const JOIN_RETRY_DELAY: Duration = Duration::from_millis(1500);
-/// Runs the node until `stop`.
+
+/// Runs the node until `stop` is cancelled.
 pub(crate) async fn drive(
     shared: Arc<SharedNodeState>,
     mut requests: mpsc::Receiver<LifecycleRequest>,
@@ -68,12 +65,13 @@ pub(crate) async fn drive(
 ) -> Result<(), FatalError> {
     let mut stage = load_initial_stage(&shared).await?;
     loop {
-        // Before unsealing, which may take operators days: an older version must not open this directory meanwhile.
+        // Record the feature level before unsealing, which may take operators days: an older version must not open this directory meanwhile.
         if let LifecycleStage::Sealed(node) = &stage {
             let dir = shared.config.storage.path.clone();
             let recorded = feature_level::record(&dir, node.bundle.config.level()).await;
             recorded.map_err(|reason| FatalError::DataDirectory { dir, reason })?;
         }
+
         stage = match stage {
             LifecycleStage::Uninitialized => {
                 run_uninitialized(&shared, &mut requests, &stop).await?
@@ -100,7 +98,7 @@ pub(crate) async fn drive(
     }
 }
 
-/// What the data directory says this node is.
+/// Determines the node's first stage from its data directory.
 async fn load_initial_stage(shared: &SharedNodeState) -> Result<LifecycleStage, FatalError> {
     let dir = &shared.config.storage.path;
     let data_dir_error = |reason: String| FatalError::DataDirectory {
@@ -108,16 +106,18 @@ async fn load_initial_stage(shared: &SharedNodeState) -> Result<LifecycleStage, 
         reason,
     };
     std::fs::create_dir_all(dir).map_err(|error| data_dir_error(error.to_string()))?;
+
     if leave::has_left(dir).map_err(|error| data_dir_error(error.to_string()))? {
         if shared.config.storage.leave_on_shutdown {
             leave::archive_old_data(dir).map_err(|error| data_dir_error(error.to_string()))?;
             return Ok(LifecycleStage::Uninitialized);
         }
         tracing::warn!(
-            "this node left the cluster at its last shutdown, and `leave_on_shutdown` is not set: to rejoin, start it with an empty data \
-             directory"
+            "this node left the cluster at its last shutdown, and `leave_on_shutdown` is not set: \
+             to rejoin, start it with an empty data directory"
         );
     }
+
     let Some(identity) =
         RaftIdentity::load(dir).map_err(|error| data_dir_error(format_chain(&error)))?
     else {
@@ -126,10 +126,12 @@ async fn load_initial_stage(shared: &SharedNodeState) -> Result<LifecycleStage, 
     };
     if identity.name != shared.config.storage.node_id {
         return Err(data_dir_error(format!(
-            "it belongs to node_id {:?}, but the configuration specifies {:?}; a data directory keeps its node_id, even on another host",
+            "it belongs to node_id {:?}, but the configuration specifies {:?}; a data directory \
+             keeps its node_id, even on another host",
             identity.name, shared.config.storage.node_id
         )));
     }
+
     let stores = open_stores(dir, &identity)
         .await
         .map_err(|error| data_dir_error(format_chain(&error)))?;
@@ -143,7 +145,8 @@ async fn load_initial_stage(shared: &SharedNodeState) -> Result<LifecycleStage, 
         }
         .into());
     }
-    // An identity without seal data: an init was cut off. Its log tells whether it had finished.
+
+    // An identity without seal data means that an init was interrupted. Its log shows whether it had finished.
     let bootstrap_node = init::start_single_node(&shared.config, identity.clone(), stores)
         .await
         .map_err(|error| data_dir_error(format_chain(&error)))?;
@@ -171,7 +174,7 @@ async fn load_initial_stage(shared: &SharedNodeState) -> Result<LifecycleStage, 
     }
 }
 
-/// Waits for an init, or joins.
+/// Waits for an init or a restore, or joins a cluster.
 async fn run_uninitialized(
     shared: &Arc<SharedNodeState>,
     requests: &mut mpsc::Receiver<LifecycleRequest>,
@@ -179,67 +182,63 @@ async fn run_uninitialized(
 ) -> Result<LifecycleStage, FatalError> {
     shared.set_phase(NodePhase::Uninitialized { reason: None });
     tracing::info!("the node is not initialized; waiting for `operator init` or a cluster to join");
+
     let retry_join = configured_targets(shared)?;
     let mut retry_targets: Vec<_> = retry_join
         .iter()
-        .cloned()
-        .map(|target| (target, shared.config.storage.retry_join_as_non_voter))
+        .map(|stanza| RetryTarget {
+            stanza: stanza.clone(),
+            non_voter: shared.config.storage.retry_join_as_non_voter,
+        })
         .collect();
+
     let mut last_reason = String::new();
     loop {
         let round = join_round(shared, &retry_targets);
         let outcome = tokio::select! {
-                    () = stop.cancelled() => return Ok(LifecycleStage::Stopped),
-                    lifecycle_request = requests.recv() => match lifecycle_request {
-                        None => return Ok(LifecycleStage::Stopped),
-                        Some(LifecycleRequest::Init {
-                            request,
-                            root_token,
-                            reply,
-                        }) => {
-                            let created =
-                                initialize(shared, &retry_join, request, root_token, &reply).await;
-                            match reply_when_ready(shared, created, reply, Some(INIT_RESPONSE_LOST)) {
-                                Some(stage) => return Ok(stage),
-                                None => continue,
-                            }
-                        }
-                        Some(LifecycleRequest::Restore {
-                            candidate,
-                            id,
-        options,
-                            reply,
-                        }) => {
-                            if options.verify_only {
-                                let checked = create::check_snapshot(shared, &candidate, options).await;
-                                // The client may be gone.
-                                drop(reply.send(checked.map(|(_, report)| report)));
-                                continue;
-                            }
-                            let created = restore(shared, &retry_join, &candidate, id, options).await;
-                            match reply_when_ready(shared, created, reply, None) {
-                                Some(stage) => return Ok(stage),
-                                None => continue,
-                            }
-                        }
-                        Some(LifecycleRequest::Join { request, reply }) => {
-                            match handle_join_request(shared, request, reply, &mut retry_targets).await {
-                                Some(outcome) => outcome,
-                                None => continue,
-                            }
-                        }
-                    },
-                    challenge_result = round => match challenge_result {
-                        Err(reason) => Err(reason),
-                        Ok(ChallengeOutcome::Decrypted(challenge)) => {
-                            join::complete_join(*challenge, &shared.hsm, &shared.config.storage.path).await
-                        }
-                        Ok(ChallengeOutcome::NeedsUnsealKeys(config)) => {
-                            wait_for_unseal_keys(shared, config);
-                            continue;
-                        }
-                    },
-                };
+            () = stop.cancelled() => return Ok(LifecycleStage::Stopped),
+            lifecycle_request = requests.recv() => match lifecycle_request {
+                None => return Ok(LifecycleStage::Stopped),
+                Some(LifecycleRequest::Init { request, root_token, reply }) => {
+                    let created =
+                        initialize(shared, &retry_join, request, root_token, &reply).await;
+                    match reply_when_ready(shared, created, reply, Some(INIT_RESPONSE_LOST)) {
+                        Some(stage) => return Ok(stage),
+                        None => continue,
+                    }
+                }
+                Some(LifecycleRequest::Restore { candidate, id, options, reply }) => {
+                    if options.verify_only {
+                        let checked = create::check_snapshot(shared, &candidate, options).await;
+                        // The client may have disconnected.
+                        drop(reply.send(checked.map(|(_, report)| report)));
+                        continue;
+                    }
+                    let created = restore(shared, &retry_join, &candidate, id, options).await;
+                    match reply_when_ready(shared, created, reply, None) {
+                        Some(stage) => return Ok(stage),
+                        None => continue,
+                    }
+                }
+                Some(LifecycleRequest::Join { request, reply }) => {
+                    match handle_join_request(shared, request, reply, &mut retry_targets).await {
+                        Some(outcome) => outcome,
+                        None => continue,
+                    }
+                }
+            },
+            challenge_result = round => match challenge_result {
+                Err(error) => Err(error),
+                Ok(ChallengeOutcome::Decrypted(challenge)) => {
+                    join::complete_join(*challenge, &shared.hsm, &shared.config.storage.path).await
+                }
+                Ok(ChallengeOutcome::NeedsUnsealKeys(config)) => {
+                    wait_for_unseal_keys(shared, config);
+                    continue;
+                }
+            },
+        };
+
         match outcome {
             Ok((identity, bundle)) => {
                 tracing::info!(raft_id = identity.raft_id, "joined the cluster");
@@ -251,33 +250,37 @@ async fn run_uninitialized(
                 }
                 .into());
             }
-            Err(reason) => {
-                let reason = format!("joining: {}", format_chain(&reason));
-                // Once per cause, or a waiting node fills the log.
-                if reason != last_reason {
-                    tracing::warn!("{reason}");
-                    last_reason.clone_from(&reason);
-                }
-                let joining = match &**shared.phase.load() {
-                    NodePhase::Joining { config, .. } => Some(config.clone()),
-                    NodePhase::Starting
-                    | NodePhase::Uninitialized { .. }
-                    | NodePhase::Sealed { .. }
-                    | NodePhase::Unsealed(_)
-                    | NodePhase::Removed { .. } => None,
-                };
-                shared.set_phase(match joining {
-                    Some(config) => NodePhase::Joining { config, reason },
-                    None => NodePhase::Uninitialized {
-                        reason: Some(reason),
-                    },
-                });
-            }
+            Err(error) => report_join_failure(shared, &error, &mut last_reason),
         }
     }
 }
 
-/// Waits for the HSM and opens the keyring; `None` when the node is told to stop.
+/// Logs a failed join, and stores its reason in the phase for `seal-status`.
+fn report_join_failure(shared: &SharedNodeState, error: &JoinError, last_reason: &mut String) {
+    let reason = format!("joining: {}", format_chain(error));
+    // Log each cause only once, or a waiting node floods the log.
+    if reason != *last_reason {
+        tracing::warn!("{reason}");
+        last_reason.clone_from(&reason);
+    }
+
+    let joining = match &**shared.phase.load() {
+        NodePhase::Joining { config, .. } => Some(config.clone()),
+        NodePhase::Starting
+        | NodePhase::Uninitialized { .. }
+        | NodePhase::Sealed { .. }
+        | NodePhase::Unsealed(_)
+        | NodePhase::Removed { .. } => None,
+    };
+    shared.set_phase(match joining {
+        Some(config) => NodePhase::Joining { config, reason },
+        None => NodePhase::Uninitialized {
+            reason: Some(reason),
+        },
+    });
+}
+
+/// Waits for the HSM and decrypts the keyring. Returns `None` if the node is stopped first.
 async fn unseal(
     shared: &SharedNodeState,
     bundle: &SealBundle,
@@ -286,7 +289,7 @@ async fn unseal(
 ) -> Option<Keyring> {
     let mut delay = MIN_RETRY_DELAY;
     let mut last_reason = String::new();
-    // Why an earlier attempt has failed is told until this one is through.
+    // Keep reporting the failure of an earlier attempt until this one has finished.
     if !matches!(
         &**shared.phase.load(),
         NodePhase::Sealed {
@@ -306,6 +309,7 @@ async fn unseal(
             unseal_failed: false,
         });
     }
+
     loop {
         let attempt = async {
             shared.hsm.ready_for(&bundle.config).await;
@@ -320,6 +324,7 @@ async fn unseal(
             Ok(keyring) => return Some(keyring),
             Err(error) => format!("unsealing: {}", format_chain(&error)),
         };
+
         if reason != last_reason {
             tracing::error!("{reason}");
             last_reason.clone_from(&reason);
@@ -342,10 +347,10 @@ fn set_unseal_failed(shared: &SharedNodeState, bundle: &SealBundle, reason: &str
     });
 }
 
-/// Answers orders that came too late; ends only when nobody can give any more.
+/// Responds to requests that arrive when the node is already in a cluster. Resolves only when all senders are dropped.
 async fn reject_requests(requests: &mut mpsc::Receiver<LifecycleRequest>) {
     while let Some(lifecycle_request) = requests.recv().await {
-        // The caller may have gone away.
+        // The caller may have disconnected.
         let _ = match lifecycle_request {
             LifecycleRequest::Init { reply, .. } => {
                 reply.send(Err(InitError::AlreadyInitialized)).is_ok()
@@ -359,7 +364,7 @@ async fn reject_requests(requests: &mut mpsc::Receiver<LifecycleRequest>) {
     }
 }
 
-/// Runs Raft and serves until told to stop or until storage fails.
+/// Runs Raft and serves until the node is stopped, sealed or removed, or a fatal error occurs.
 async fn run_unsealed(
     shared: &Arc<SharedNodeState>,
     node: SealedNode,
@@ -372,7 +377,8 @@ async fn run_unsealed(
         bundle,
         stores,
     } = node;
-    // Its tasks end with it, whatever becomes of the node.
+
+    // The tasks of the unsealed node stop when this function returns, for whatever reason.
     let unsealed_scope = stop.child_token();
     let _cancel_guard = unsealed_scope.clone().drop_guard();
     let (running, tasks) =
@@ -397,6 +403,7 @@ async fn run_unsealed(
                 .into());
             }
         };
+
     shared.set_phase(NodePhase::Unsealed(Arc::clone(&running)));
     tracing::info!(raft_id = identity.raft_id, "the node is unsealed");
     let background = CancellationToken::new();
@@ -405,22 +412,29 @@ async fn run_unsealed(
             .clone()
             .run_until_cancelled_owned(announce(running.raft.clone(), local_peer_info(shared))),
     );
+
     let outcome = tokio::select! {
         () = stop.cancelled() => Ok(LifecycleStage::Stopped),
         () = reject_requests(requests) => Ok(LifecycleStage::Stopped),
         reason = running.raft.wait_for_fatal_error() => Err(FatalError::Storage(reason)),
-        reason = feature_level::follow(&shared.config.storage.path, &identity, &running.key_store, &running.serving) => Err(FatalError::FeatureLevel(reason)),
+        reason = feature_level::follow(
+            &shared.config.storage.path,
+            &identity,
+            &running.key_store,
+            &running.serving,
+        ) => Err(FatalError::FeatureLevel(reason)),
         name = tasks.panicked() => Err(FatalError::Task(name)),
         reason = running.raft.wait_for_removal() => {
             shut_down_raft(&running).await;
             Ok(LifecycleStage::Removed { bundle: Box::new(bundle), reason })
         }
         () = running.seal_token.cancelled() => {
-            // The newest that this node has opened.
+            // The newest bundle that this node has decrypted.
             let bundle = SealBundle::clone(&running.key_store.bundle.load());
             let can_unseal_again = shared.hsm.lock(&bundle.config);
-            // Whoever has asked for it is answered now: nothing is served any more.
-            set_unseal_failed(shared, &bundle, if can_unseal_again { WAITING_FOR_UNSEAL_KEYS } else { SEALED_BY_REQUEST });
+            // From this phase change on, nothing is served, so the seal request gets its response.
+            let reason = if can_unseal_again { WAITING_FOR_UNSEAL_KEYS } else { SEALED_BY_REQUEST };
+            set_unseal_failed(shared, &bundle, reason);
             shut_down_raft(&running).await;
             if can_unseal_again {
                 Ok(SealedNode { identity, bundle, stores: None }.into())
@@ -433,7 +447,7 @@ async fn run_unsealed(
     outcome
 }
 
-/// The cluster has removed this node: nothing is served but the news of it.
+/// Runs a node that the cluster has removed. It serves nothing, and only reports its removal.
 async fn run_removed(
     shared: &SharedNodeState,
     bundle: &SealBundle,
@@ -443,8 +457,9 @@ async fn run_removed(
 ) -> LifecycleStage {
     let dir = shared.config.storage.path.display();
     tracing::error!(
-        "this node was removed from the cluster and does not serve requests ({reason}). To rejoin: stop it, move {dir} away, and start it \
-         with an empty data directory; it joins under the same name and replicates the data from the other nodes"
+        "this node was removed from the cluster and does not serve requests ({reason}). To rejoin: \
+         stop it, move {dir} away, and start it with an empty data directory; it joins under the \
+         same name and replicates the data from the other nodes"
     );
     shared.set_phase(NodePhase::Removed {
         config: bundle.config.clone(),
@@ -452,7 +467,7 @@ async fn run_removed(
     wait_for_stop(requests, stop).await
 }
 
-/// Nothing changes any more until somebody stops the node.
+/// Stays in the current phase until the node is stopped.
 async fn wait_for_stop(
     requests: &mut mpsc::Receiver<LifecycleRequest>,
     stop: &CancellationToken,

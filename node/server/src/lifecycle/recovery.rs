@@ -1,4 +1,4 @@
-//! Carries out `raft/peers.json` between unsealing and the start of Raft: the listed nodes need their certificates to compare logs.
+//! Executes a quorum recovery from `raft/peers.json`. It runs between unsealing and the start of Raft, because the listed nodes need their certificates to compare logs.
 
 use std::{path::Path, sync::Arc};
 
@@ -16,7 +16,7 @@ use crate::{
     shared::SharedNodeState,
 };
 
-/// Gives `stores` back once Raft may start on them. Until then the node is sealed, and `seal-status` says why.
+/// Returns `stores` once Raft may start on them. Until then the node is sealed, and `seal-status` reports the reason.
 pub(super) async fn recover(
     shared: &SharedNodeState,
     bundle: &SealBundle,
@@ -41,7 +41,7 @@ pub(super) async fn recover(
     Err(error)
 }
 
-/// Writes a recovery to the audit log, also one from before a crash.
+/// Writes a recovery to the audit log, including one that was applied before a crash.
 pub(super) async fn audit_recovery(host: Arc<HostHandle>, serving: Arc<ServingHandle>) {
     let applied = applied_peers_file(&host.config.storage.path);
     if !applied.exists() {
@@ -53,12 +53,12 @@ pub(super) async fn audit_recovery(host: Arc<HostHandle>, serving: Arc<ServingHa
     }
 }
 
-/// For a data directory without a cluster's data, where a join or an init would hide the mistake.
+/// Fails if a data directory without a cluster's data has a peers file, because a join or an init would hide that mistake.
 pub(super) fn ensure_no_peers_file(dir: &Path) -> Result<(), String> {
     if !peers_file(dir).exists() {
         return Ok(());
     }
-    Err("it has raft/peers.json but no data to recover. Check the storage path and that its volume is mounted; a node that joins with an \
-        empty data directory does not need this file"
+    Err("it has raft/peers.json but no data to recover. Check the storage path and that its volume \
+         is mounted; a node that joins with an empty data directory does not need this file"
         .to_owned())
 }

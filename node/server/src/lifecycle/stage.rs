@@ -6,7 +6,7 @@ use strongroom_raft::{RaftIdentity, Stores};
 
 use crate::keys::bundle::SealBundle;
 
-/// Why the node cannot go on at all.
+/// An error after which the node must exit.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FatalError {
     #[error("the data directory {} cannot be used: {reason}", dir.display())]
@@ -24,7 +24,7 @@ pub(crate) enum FatalError {
 pub(crate) enum LifecycleStage {
     Uninitialized,
     Sealed(Box<SealedNode>),
-    /// The cluster goes on without this node.
+    /// The cluster has removed this node.
     Removed {
         bundle: Box<SealBundle>,
         reason: String,
@@ -38,7 +38,7 @@ pub(crate) enum LifecycleStage {
 pub(crate) struct SealedNode {
     pub(super) identity: RaftIdentity,
     pub(super) bundle: SealBundle,
-    /// Already open, if something had to be read from them: opening replays the log, so once is enough.
+    /// Set if the stores are already open. Opening them replays the log, so it is done only once.
     pub(super) stores: Option<Stores>,
 }
 
@@ -48,12 +48,12 @@ impl From<SealedNode> for LifecycleStage {
     }
 }
 
-/// Why Raft was not started.
+/// The reason that Raft was not started.
 pub(crate) enum NodeStartError {
     Fatal(FatalError),
-    /// The node was told to stop; its stores are closed.
+    /// The node is stopping; its stores are closed.
     Stopped,
-    /// The cause may go away: a port in use, for one.
+    /// The cause may be temporary, such as a port in use.
     Retry {
         reason: String,
         stores: Option<Stores>,

@@ -57,7 +57,7 @@ use crate::{
 /// How often this node re-announces its address and version.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What the cluster port needs besides Raft: its sockets and certificates.
+/// Creates the certificates of the cluster port, and binds its sockets.
 async fn bind_cluster_port(
     config: &ServerConfig,
     identity: &RaftIdentity,
@@ -100,6 +100,7 @@ pub(super) async fn start_unsealed_node(
         client_tls: tls.client,
         streams: HashMap::from([(forward::ALPN, stream_sender)]),
     };
+
     let dir = &config.storage.path;
     let data_dir_error = |reason: String| {
         NodeStartError::Fatal(FatalError::DataDirectory {
@@ -115,6 +116,7 @@ pub(super) async fn start_unsealed_node(
     };
     let recorded_level = feature_level::record(dir, bundle.config.level()).await;
     let recorded_level = recorded_level.map_err(data_dir_error)?;
+
     let options = raft_options(config, identity.clone());
     let stores = recover(shared, bundle, stores, (&options, &transport), stop).await?;
     let raft = Raft::start(stores, options, Some(transport))
@@ -148,6 +150,7 @@ pub(super) async fn start_unsealed_node(
         &shared.restorer,
         readiness,
     ));
+
     let node = Arc::new(NodePort(Arc::clone(shared)));
     let service = Service::follower_api(node, forwarded_settings(config, &shared.limits));
     let call_handler = member_calls::handler(Arc::clone(shared));
@@ -251,13 +254,14 @@ fn spawn_tasks(
             shared.config.telemetry.clone(),
         ),
     );
-    let (readiness, raft) = (Arc::clone(&unsealed.readiness), unsealed.raft.clone());
+    let readiness = Arc::clone(&unsealed.readiness);
+    let raft = unsealed.raft.clone();
     tasks.spawn("readiness", async move {
         readiness.wait_until_ready(&raft).await
     });
 }
 
-/// Keeps this node's addresses and version on record: a leader of an older version drops what it does not know.
+/// Repeatedly announces this node's addresses and version, because a leader of an older version drops the fields that it does not know.
 pub(crate) async fn announce(raft: Raft, info: PeerInfo) {
     let (version_sender, version_receiver) = watch::channel(None);
     tokio::join!(
@@ -266,7 +270,7 @@ pub(crate) async fn announce(raft: Raft, info: PeerInfo) {
     );
 }
 
-/// `alias`: an upgrade version that replaces the configured one; see [`readiness::request_promotion`].
+/// `version_override` is an upgrade version that replaces the configured one; see [`readiness::request_promotion`].
 async fn announce_loop(
     raft: &Raft,
     info: &PeerInfo,
@@ -290,6 +294,7 @@ async fn announce_loop(
                 Duration::from_secs(1)
             }
         };
+
         role.mark_unchanged();
         tokio::select! {
             () = tokio::time::sleep(jittered(delay)) => {}

@@ -1,4 +1,4 @@
-//! What a client connection is doing, and so which timeout applies to it.
+//! Tracks what a client connection is doing, which determines the timeout that applies to it.
 //!
 //! hyper has one timeout for both the wait between requests and the request headers, and none for HTTP/2 or for a response that is not read.
 
@@ -23,11 +23,11 @@ pub(super) enum HttpProtocol {
 /// What a connection waits for while it has no request in flight. An HTTP/2 connection is always idle then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ConnectionPhase {
-    /// The next request.
+    /// Waiting for the next request.
     Idle,
-    /// The rest of a request's headers.
+    /// Waiting for the rest of a request's headers.
     Headers,
-    /// The client, to read the rest of a response.
+    /// Waiting for the client to read the rest of a response.
     Sending,
 }
 
@@ -43,16 +43,16 @@ struct ActivityState {
     phase: ConnectionPhase,
     /// When the phase began, or the client last accepted part of a response.
     since: Instant,
-    /// Since when the client has accepted none of the bytes that wait for it.
+    /// When the client stopped accepting the pending bytes.
     blocked_since: Option<Instant>,
     is_closing: bool,
 }
 
-/// A request, until it is dropped with its response.
+/// Counts a request as in flight until the guard is dropped with its response.
 pub(super) struct ActiveRequestGuard(Arc<ConnectionActivity>);
 
 impl ConnectionActivity {
-    /// For a connection whose first bytes have arrived.
+    /// Starts tracking a connection whose first bytes have arrived.
     pub(super) fn new(protocol: HttpProtocol, timeouts: HttpTimeouts) -> Arc<Self> {
         let state = ActivityState {
             requests_in_flight: 0,
@@ -142,10 +142,11 @@ impl ConnectionActivity {
                     state.is_closing,
                 )
             };
+
             if remaining.is_zero() {
                 return phase;
             }
-            // No phase that begins meanwhile times out before the next check, so requests never have to move a timer.
+            // A phase that begins during the sleep cannot time out before the next check, so requests never have to reset a timer.
             let shortest = if is_closing { CLOSE_TIMEOUT } else { idle };
             tokio::time::sleep(remaining.min(read_header).min(shortest)).await;
         }

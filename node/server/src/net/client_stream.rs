@@ -1,4 +1,4 @@
-//! A client's byte stream, shared between hyper and the request that watches for the client's departure.
+//! A client's byte stream, shared between hyper and the request that watches for the client to disconnect.
 
 use std::{
     io::{self, IoSlice},
@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 
 use super::activity::ConnectionActivity;
 
-/// Reports its reads and writes to an [`ConnectionActivity`]. Clones are the same stream.
+/// Reports its reads and writes to a [`ConnectionActivity`]. Clones share the same stream.
 pub(super) struct ClientStream<S> {
     /// The buffer holds the one byte that [`ClientStream::poll_end`] may read ahead.
     stream: Arc<Mutex<BufReader<S>>>,
@@ -21,7 +21,7 @@ pub(super) struct ClientStream<S> {
 /// How a client has stopped sending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StreamEnd {
-    /// It has closed the connection, or only its sending side: TCP does not tell them apart.
+    /// The client has closed the connection, or only its sending side: TCP does not distinguish the two.
     Eof,
     /// The connection is broken.
     Reset,
@@ -59,7 +59,7 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
         }
     }
 
-    /// Ready once everything that the client will send has been read. Only for the task that reads the stream, whose waker it replaces.
+    /// Ready once everything that the client will send has been read. Call it only from the task that reads the stream, because it replaces that task's waker.
     pub(super) fn poll_end(&self, context: &mut Context<'_>) -> Poll<StreamEnd> {
         let mut stream = self.lock();
         match Pin::new(&mut *stream).poll_fill_buf(context) {
@@ -84,7 +84,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
         let has_read_ahead = !stream.buffer().is_empty();
         let read = Pin::new(&mut *stream).poll_read(context, buffer);
         if has_read_ahead && buffer.remaining() > 0 {
-            // Or a body would arrive byte by byte. After a failure here, the next read ends the stream.
+            // Read again, or a body would arrive byte by byte. After a failure here, the next read ends the stream.
             let _ = Pin::new(&mut *stream).poll_read(context, buffer);
         }
         if read.is_ready() {

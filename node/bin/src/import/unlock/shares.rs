@@ -1,4 +1,4 @@
-//! The source's unseal keys: typed without echo, or one on each line of standard input.
+//! Reads the source's unseal keys: from a prompt without echo, or one from each line of standard input.
 
 use std::{
     fs::File,
@@ -10,23 +10,24 @@ use strongroom_kit::encoding;
 use strongroom_seal::{secret::SecretBytes, shares::combine};
 use zeroize::Zeroizing;
 
-/// Bytes of standard input that are read for each key.
+/// The maximum number of bytes read from standard input for each key.
 const MAX_INPUT_BYTES: usize = 1024;
-/// Bytes of the key. One of several shares has one more.
+/// The length of the key. With a threshold above 1, each share is one byte longer.
 const KEY_BYTES: usize = 32;
-/// How often a mistyped key is asked for again.
+/// How often the prompt is repeated for a mistyped key.
 const MAX_RETRIES: u8 = 2;
 
 type ShareBytes = Zeroizing<Vec<u8>>;
 
 /// Reads `threshold` shares and combines them.
 pub(super) fn read_and_combine(threshold: u8, snapshot: &File) -> Result<SecretBytes, String> {
-    // Not through `Stdin`: its buffer is never wiped, and another thread may hold its lock.
+    // Bypass `Stdin`: its buffer is never zeroized, and another thread may hold its lock.
     let input = io::stdin().as_fd().try_clone_to_owned();
     let mut input = File::from(input.map_err(|error| read_error_message(&error))?);
     if is_same_file(&input, snapshot) {
         File::open("/dev/tty").map_err(|_| {
-            "the unseal keys cannot be read: standard input is the snapshot, and there is no terminal"
+            "the unseal keys cannot be read: standard input is the snapshot, and there is no \
+             terminal"
         })?;
     } else if !input.is_terminal() {
         return collect_shares(threshold, 0, |_, _| read_line(&mut input));
@@ -53,7 +54,7 @@ fn read_error_message(error: &io::Error) -> String {
     format!("the unseal keys cannot be read: {error}")
 }
 
-/// The next line that is not blank.
+/// Reads the next line that is not blank. Returns `None` at the end of the input.
 fn read_line(input: &mut dyn Read) -> io::Result<Option<ShareBytes>> {
     let mut line: ShareBytes = Zeroizing::new(Vec::with_capacity(MAX_INPUT_BYTES));
     let mut byte = [0_u8];
@@ -68,7 +69,7 @@ fn read_line(input: &mut dyn Read) -> io::Result<Option<ShareBytes>> {
     Err(io::Error::other("a line is too long"))
 }
 
-/// `next` gets the number of the key and, for a retry, a line that explains it.
+/// Collects and combines `threshold` shares. `next_input` is called with the number of the key and, for a retry, a line that explains the mistake.
 fn collect_shares(
     threshold: u8,
     retries: u8,
@@ -77,16 +78,19 @@ fn collect_shares(
     let len = KEY_BYTES + usize::from(threshold > 1);
     let mut shares: Vec<ShareBytes> = Vec::new();
     for number in 1..=threshold {
-        let (mut retries_left, mut retry_hint) = (retries, String::new());
+        let mut retries_left = retries;
+        let mut retry_hint = String::new();
         let share = loop {
             let Some(text) =
                 next_input(number, &retry_hint).map_err(|error| read_error_message(&error))?
             else {
                 return Err(format!(
-                    "too few unseal keys: the snapshot needs {threshold}, one on each line, and standard input has {}",
+                    "too few unseal keys: the snapshot needs {threshold}, one on each line, and \
+                     standard input has {}",
                     shares.len()
                 ));
             };
+
             let reason = match decode_share(&text, len) {
                 Some(share) if !shares.contains(&share) => break share,
                 Some(_) => "was already provided".to_owned(),
@@ -100,6 +104,7 @@ fn collect_shares(
         };
         shares.push(share);
     }
+
     let key = combine(&shares, threshold);
     key.map_err(|_| {
         "the unseal keys do not open the snapshot: they are not shares of one key".to_owned()

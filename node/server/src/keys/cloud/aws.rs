@@ -87,7 +87,7 @@ impl<'a> KmsArn<'a> {
         })
     }
 
-    /// The ARN of this key in `region`: that of its replica, if it is a multi-Region key.
+    /// Returns the ARN of this key in `region`: that of its replica, if it is a multi-Region key.
     fn in_region(&self, region: &str) -> Result<String, String> {
         if self.region != region && !self.resource.starts_with("key/mrk-") {
             return Err(format!(
@@ -193,18 +193,26 @@ impl AwsKmsClient<'_> {
         }
     }
 
-    /// A successful response. If the credentials have expired, the request is repeated once with new ones.
+    /// Calls `operation`, and returns the response if it is successful. If the credentials have expired, the request is retried once with new ones.
     async fn call(
         &self,
         region: &str,
         operation: &str,
         body: ZeroizingVec,
     ) -> Result<OutboundResponse, String> {
-        let url = self.seal.endpoint.clone();
-        let url = url.or_else(|| self.seal.variable("AWS_ENDPOINT_URL_KMS"));
-        let url = url.or_else(|| self.seal.variable("AWS_ENDPOINT_URL"));
-        let url = url.map_or_else(|| aws_partition::endpoint("kms", region), Ok)?;
-        let (target, mut has_retried) = (format!("TrentService.{operation}"), false);
+        let configured_url = self
+            .seal
+            .endpoint
+            .clone()
+            .or_else(|| self.seal.variable("AWS_ENDPOINT_URL_KMS"))
+            .or_else(|| self.seal.variable("AWS_ENDPOINT_URL"));
+        let url = match configured_url {
+            Some(url) => url,
+            None => aws_partition::endpoint("kms", region)?,
+        };
+        let target = format!("TrentService.{operation}");
+
+        let mut has_retried = false;
         loop {
             let credentials = Box::pin(self.credentials(region)).await;
             let credentials = credentials.map_err(|error| credentials_error(&error))?;
@@ -214,20 +222,22 @@ impl AwsKmsClient<'_> {
             if response.is_success() {
                 return Ok(response);
             }
+
             let code = aws_error_code(&response);
-            if code != EXPIRED_TOKEN_CODE || std::mem::replace(&mut has_retried, true) {
+            if code != EXPIRED_TOKEN_CODE || has_retried {
                 return Err(describe_error(&response, &code, explain_error_code(&code)));
             }
+            has_retried = true;
         }
     }
 }
 
-/// What `region` calls the configured key: KMS rejects an ARN of another region.
+/// Returns the configured key's ID for use in `region`: KMS rejects an ARN of another region.
 fn key_id_in_region(id: &str, region: &str) -> Result<String, String> {
     KmsArn::parse(id).map_or_else(|| Ok(id.to_owned()), |arn| arn.in_region(region))
 }
 
-/// The context keeps other applications' ciphertexts from being decrypted, and shows in CloudTrail.
+/// The encryption context prevents the decryption of other applications' ciphertexts, and appears in CloudTrail.
 fn request_fields(key: &str) -> Value {
     json!({ "KeyId": key, "EncryptionContext": { "strongroom": "seal-key" } })
 }

@@ -88,7 +88,7 @@ impl AzureKeyVaultClient<'_> {
         encoding::base64_url(result.value.reveal()).map_err(|_| MALFORMED_RESPONSE.to_owned())
     }
 
-    /// A successful response for `path` below `/keys/`.
+    /// Sends a request for `path` below `/keys/`, and returns the response if it is successful.
     async fn call(
         &self,
         path: &str,
@@ -108,10 +108,12 @@ impl AzureKeyVaultClient<'_> {
                 .access_token(&self.key.resource, now_secs())
                 .await
         };
+
         let response = Box::pin(send_with_token(&url, body, token)).await?;
         if response.is_success() {
             return Ok(response);
         }
+
         let code = error_code(&response, &["/error/innererror/code", "/error/code"]);
         let cause = match code.as_str() {
             "KeyDisabled" => Some("the key version is disabled"),
@@ -119,7 +121,8 @@ impl AzureKeyVaultClient<'_> {
                 Some("the vault's network rules deny access")
             }
             _ if response.status == 403 => Some(
-                "access is denied, or the key has expired; the seal needs the permissions get, wrapKey and unwrapKey",
+                "access is denied, or the key has expired; the seal needs the permissions get, \
+                 wrapKey and unwrapKey",
             ),
             _ => None,
         };
@@ -127,7 +130,7 @@ impl AzureKeyVaultClient<'_> {
     }
 }
 
-/// The name and the version in a key identifier, `https://VAULT/keys/NAME/VERSION`.
+/// Extracts the name and the version from a key identifier, `https://VAULT/keys/NAME/VERSION`.
 fn split_version(identifier: &str) -> Option<(&str, &str)> {
     let (name, version) = identifier.split_once("/keys/")?.1.split_once('/')?;
     (is_path_segment(name) && is_path_segment(version)).then_some((name, version))

@@ -18,9 +18,9 @@ use super::{
 };
 
 const DEFAULT_ENDPOINT: &str = "https://cloudkms.googleapis.com";
-/// Keeps other applications' ciphertexts from being decrypted.
+/// Prevents the decryption of other applications' ciphertexts.
 const ASSOCIATED_DATA: &[u8] = b"strongroom seal key";
-/// How often a request is sent while the response fails its integrity check.
+/// The maximum number of attempts while the response fails its integrity check.
 const MAX_ATTEMPTS: usize = 3;
 const CORRUPTED: &str = "the request or the response was corrupted in transit (CRC32C)";
 
@@ -64,6 +64,7 @@ impl GoogleKmsClient<'_> {
             {
                 continue;
             }
+
             // The project is not compared: the response may have its number instead of its ID.
             let version = split_version(&response.name).filter(|(path, _)| *path == self.key.path);
             let (_, version) = version.ok_or("the response names another key")?;
@@ -128,6 +129,7 @@ impl GoogleKmsClient<'_> {
             "additionalAuthenticatedDataCrc32c": crc32c(associated_data).to_string(),
         });
         let body = json_with_secret(&fields, field, &Zeroizing::new(BASE64.encode(data)));
+
         let token = || async {
             let environment = |name: &str| self.seal.variable(name);
             let credentials = GoogleCredentials::from_host(&environment).await?;
@@ -137,6 +139,7 @@ impl GoogleKmsClient<'_> {
         if response.is_success() {
             return Ok(response);
         }
+
         let code = error_code(&response, &["/error/status"]);
         let cause = match code.as_str() {
             "PERMISSION_DENIED" => {
@@ -146,7 +149,8 @@ impl GoogleKmsClient<'_> {
                 "the key version is disabled or destroyed, or is not a symmetric encryption key",
             ),
             "INVALID_ARGUMENT" => Some(
-                "the key in the configured project did not encrypt this data, or the request was corrupted",
+                "the key in the configured project did not encrypt this data, or the request was \
+                 corrupted",
             ),
             _ => None,
         };
@@ -154,7 +158,7 @@ impl GoogleKmsClient<'_> {
     }
 }
 
-/// The key's path within its project, and the version, of the name of a key version.
+/// Splits the name of a key version into the key's path within its project, and the version.
 fn split_version(name: &str) -> Option<(String, &str)> {
     let parts: Vec<_> = name.split('/').collect();
     let [
@@ -172,18 +176,18 @@ fn split_version(name: &str) -> Option<(String, &str)> {
     else {
         return None;
     };
-    let is_valid = [location, ring, key, version]
+
+    if ![location, ring, key, version]
         .into_iter()
-        .all(is_path_segment);
-    is_valid.then(|| {
-        (
-            format!("locations/{location}/keyRings/{ring}/cryptoKeys/{key}"),
-            version,
-        )
-    })
+        .all(is_path_segment)
+    {
+        return None;
+    }
+    let path = format!("locations/{location}/keyRings/{ring}/cryptoKeys/{key}");
+    Some((path, version))
 }
 
-/// The bytes, if they have that checksum. JSON has a 64-bit integer as a string or a number.
+/// Decodes `base64`, and returns the bytes if they match `checksum`. JSON encodes a 64-bit integer as a string or a number.
 fn decode_verified(base64: &str, checksum: &Value) -> Option<ZeroizingVec> {
     let checksum = checksum
         .as_u64()

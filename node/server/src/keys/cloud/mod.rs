@@ -1,12 +1,10 @@
-//! The seal key's keeper for the cloud seals: AWS KMS, Google Cloud KMS or Azure Key Vault encrypts and decrypts it.
-//!
-//! In: the settings. Out: a [`RemoteKey`].
+//! The [`RemoteKey`] of the cloud seals: AWS KMS, Google Cloud KMS or Azure Key Vault encrypts and decrypts the seal key.
 //!
 //! Invariants
 //! - Encryption uses the configured key and reports which key or version that was. Decryption uses the reported one.
 //! - A record is not authenticated, so it never selects a host, a region or a Google project.
-//! - Each operation ends within [`TIMEOUT`]. Every failure may pass, since a key can be enabled and a permission granted.
-//! - Of a service's error only the code is shown: its text can quote the request.
+//! - Each operation ends within [`TIMEOUT`]. Every failure counts as transient, since a key can be enabled and a permission granted.
+//! - Only the code of a service's error is shown, because its text can quote the request.
 
 mod aws;
 mod azure;
@@ -32,14 +30,13 @@ use strongroom_seal::{
 
 use self::{aws::AwsKmsClient, azure::AzureKeyVaultClient, google::GoogleKmsClient};
 
-/// For an operation with its credentials and retries.
+/// The limit for one operation, including fetching credentials and retries.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const MALFORMED_RESPONSE: &str = "the response is malformed";
 const INVALID_RECORD: &str = "the recorded key name is not valid";
 
-/// See the module's description.
+/// A key in a cloud KMS that encrypts and decrypts the seal key.
 pub struct CloudKmsKey(Arc<CloudSealConfig>);
 
 impl CloudKmsKey {
@@ -87,7 +84,8 @@ impl CloudKmsKey {
     ) -> Result<T, HsmError> {
         let outcome = tokio::time::timeout(TIMEOUT, operation).await;
         let outcome = outcome.unwrap_or_else(|_| Err("the request timed out".to_owned()));
-        let (kind, key) = (self.kind().seal_type(), key.escape_debug());
+        let kind = self.kind().seal_type();
+        let key = key.escape_debug();
         outcome.map_err(|reason| HsmError::KeyServer {
             why: format!("the {kind} seal failed to {verb} with `{key}`: {reason}"),
         })
@@ -111,7 +109,8 @@ impl RemoteKey for CloudKmsKey {
 
     async fn decrypt(&self, ciphertext: &str) -> Result<SecretBytes, HsmError> {
         let (key, ciphertext) = ciphertext.rsplit_once(' ').ok_or(HsmError::Rejected)?;
-        let (key, ciphertext) = (key.to_owned(), ciphertext.to_owned());
+        let key = key.to_owned();
+        let ciphertext = ciphertext.to_owned();
         self.decrypt_keyed(&RemoteCiphertext { key, ciphertext })
             .await
     }
@@ -153,13 +152,13 @@ fn now_secs() -> u64 {
     clock::now_ms() / 1000
 }
 
-/// Whether `text` stays one segment of a URL's path.
+/// Whether `text` is safe to use as one segment of a URL's path.
 fn is_path_segment(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     !text.is_empty() && text.bytes().all(is_allowed)
 }
 
-/// The JSON object `fields`, which is not empty, with the member `name` added. No copy of `base64` is left in memory.
+/// Serializes the JSON object `fields`, which must not be empty, with the member `name` added. No copy of `base64` is left in memory.
 fn json_with_secret(fields: &Value, name: &str, base64: &str) -> ZeroizingVec {
     let fields = fields.to_string();
     let rest = fields.strip_prefix('{').unwrap_or(&fields);
@@ -172,19 +171,19 @@ fn parse_response<T: DeserializeOwned>(response: &OutboundResponse) -> Result<T,
     serde_json::from_slice(&response.body).map_err(|_| MALFORMED_RESPONSE.to_owned())
 }
 
-/// The first error code at one of the JSON `pointers`, or nothing.
+/// Returns the first error code at one of the JSON `pointers`, or an empty string.
 fn error_code(response: &OutboundResponse, pointers: &[&str]) -> String {
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let mut texts = pointers
         .iter()
         .filter_map(|pointer| body.pointer(pointer)?.as_str());
-    // AWS may put a namespace first.
+    // AWS may prefix the code with a namespace.
     let code = texts.next().and_then(|text| text.rsplit('#').next());
     let code = code.filter(|code| code.len() <= 64 && is_path_segment(code));
     code.unwrap_or_default().to_owned()
 }
 
-/// An error response, for operators. `cause` explains `code`, if that is known.
+/// Describes an error response for operators. `cause` explains `code`, if that is a known one.
 fn describe_error(response: &OutboundResponse, code: &str, cause: Option<&str>) -> String {
     let cause = cause.unwrap_or(match response.status {
         401 => "the credentials were rejected",
@@ -202,7 +201,7 @@ fn credentials_error(error: &CredentialsError) -> String {
     format!("no credentials: {error}")
 }
 
-/// GET, or POST with a `body`. Throttling and outages are retried; after a 401 the request is repeated once with a new token.
+/// Sends a GET, or a POST if there is a `body`. Throttling and outages are retried; after a 401, the request is retried once with a new token.
 async fn send_with_token<F>(
     url: &str,
     body: Option<ZeroizingVec>,
@@ -211,7 +210,8 @@ async fn send_with_token<F>(
 where
     F: Future<Output = Result<Arc<AccessToken>, CredentialsError>>,
 {
-    let (trust, mut has_retried) = (ServerTrust::default(), false);
+    let trust = ServerTrust::default();
+    let mut has_retried = false;
     loop {
         let token = token().await.map_err(|error| credentials_error(&error))?;
         let call = match &body {
@@ -221,11 +221,14 @@ where
         let call = call.bearer(token.reveal()).with_retry(Retry::DEFAULT);
         let response = Box::pin(call.max_response_bytes(MAX_RESPONSE_BYTES).send()).await;
         let response = response.map_err(|error| error.to_string())?;
-        if response.status == 401 {
-            token.invalidate();
-        }
-        if response.status != 401 || std::mem::replace(&mut has_retried, true) {
+
+        if response.status != 401 {
             return Ok(response);
         }
+        token.invalidate();
+        if has_retried {
+            return Ok(response);
+        }
+        has_retried = true;
     }
 }
