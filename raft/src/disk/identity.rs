@@ -4,9 +4,8 @@
 //! initialized or admitted, and never changed. The file also records the [feature level](super::level).
 //!
 //! Invariants
-//! - One Raft id belongs to one data directory for ever: a wiped directory gets a new id, because the old one stood for
-//!   votes and acknowledged entries that are gone.
-//! - The file appears whole or not at all: written aside, synced, renamed, directory synced.
+//! - One Raft id belongs to one data directory forever: a wiped directory gets a new id, because the old one stood for votes and acknowledged entries that are gone.
+//! - The file is replaced atomically: a temporary file is written, synced and renamed, and then the directory is synced.
 //! - An unknown version is refused.
 
 use std::{
@@ -28,7 +27,7 @@ const VERSION: u32 = 1;
 const VERSION_WITH_LEVEL: u32 = 2;
 const FILE: &str = "node.json";
 
-/// Who a data directory is.
+/// The cluster and node that own a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftIdentity {
     /// The cluster, chosen at random when it was initialized.
@@ -47,30 +46,39 @@ pub enum IdentityError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// The file is not what this program writes.
-    #[error("`{}` is damaged, so the node and cluster that own this data are unknown. {}", path.display(), crate::types::error::REJOIN_ADVICE)]
+    /// The file cannot be parsed.
+    #[error(
+        "`{}` is damaged, so the node and cluster that own this data are unknown. {}",
+        path.display(),
+        crate::types::error::REJOIN_ADVICE
+    )]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Where it stops making sense.
+        /// The parse error.
         #[source]
         source: serde_json::Error,
     },
     /// Written by a newer version.
-    #[error("`{}` has version {version}, which this version of strongroom does not support; run a newer version", path.display())]
+    #[error(
+        "`{}` has version {version}, which this version of strongroom does not support; run a \
+         newer version",
+        path.display()
+    )]
     UnknownVersion {
         /// The file.
         path: PathBuf,
-        /// The version it has.
+        /// The version in the file.
         version: u32,
     },
     /// Used at a feature level that this build does not support.
     #[error(
-        "`{}` is at feature level {level}, and this version supports levels {} to {}; run a newer version",
+        "`{}` is at feature level {level}, and this version supports levels {} to {}; run a \
+         newer version",
         path.display(),
         FEATURE_LEVELS.start(),
         FEATURE_LEVELS.end()
@@ -81,17 +89,17 @@ pub enum IdentityError {
         /// The level in it.
         level: u32,
     },
-    /// The data directory already belongs to another node.
+    /// The data directory is already owned by another node.
     #[error("`{}` already belongs to node `{name}`, which cannot be changed", path.display())]
     Taken {
         /// The file.
         path: PathBuf,
-        /// The name in it.
+        /// The owner's node ID.
         name: String,
     },
 }
 
-/// Read first, so that a newer layout gives its version and not a parse error.
+/// Parsed first, so that a newer layout is reported by its version and not as a parse error.
 #[derive(Deserialize)]
 struct IdentityFileVersion {
     version: u32,
@@ -164,7 +172,7 @@ impl IdentityFile {
         self.feature_level.unwrap_or(1)
     }
 
-    /// For a level above 1.
+    /// Sets the feature level, which must be above 1.
     fn with_level(self, level: u32) -> Self {
         Self {
             version: VERSION_WITH_LEVEL,
@@ -175,7 +183,7 @@ impl IdentityFile {
 }
 
 impl RaftIdentity {
-    /// Makes sure that the log or database at `path`, which is marked with `found`, is this node's and of this layout.
+    /// Checks that the log or database at `path`, whose format key is `format_value`, belongs to this node and has the supported layout.
     pub(crate) fn check_owns(&self, path: &Path, format_value: &[u8]) -> Result<(), OpenError> {
         let Some((format, owner)) = format_value.split_first_chunk::<4>() else {
             return Err(OpenError::Damaged {
@@ -236,7 +244,7 @@ impl RaftIdentity {
         self.rewrite(dir, 1)
     }
 
-    /// Replaces the file of the running node, whose recorded feature level is `level`, whatever it holds.
+    /// Overwrites the running node's file, whatever it contains. `level` is the node's recorded feature level.
     ///
     /// # Errors
     /// `Io` when it cannot be written.
@@ -268,7 +276,7 @@ pub fn record_feature_level(dir: &Path, level: u32) -> Result<u32, IdentityError
     Ok(level)
 }
 
-/// Replaces `path` by a file holding `bytes`, so that after a crash it is there whole or not at all.
+/// Replaces `path` with a file containing `bytes`. A crash leaves either the complete new file or the previous state.
 pub(crate) fn write_atomically(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temp_path = path.with_extension("tmp");
     let mut file = File::create(&temp_path)?;
@@ -292,7 +300,7 @@ pub(crate) fn cluster_id_hex(id: &[u8; 16]) -> String {
     })
 }
 
-/// Reads what [`cluster_id_hex`] gave; anything else is `None`.
+/// Parses the output of [`cluster_id_hex`]; returns `None` for anything else.
 pub(crate) fn cluster_id_from_hex(text: &str) -> Option<[u8; 16]> {
     let well_formed = text.len() == 32
         && text
@@ -394,7 +402,8 @@ mod tests {
     #[test]
     fn the_level_rises_and_never_falls() {
         let (dir, identity) = directory();
-        let (dir, first) = (dir.path(), text(dir.path()));
+        let dir = dir.path();
+        let first = text(dir);
         assert!(first.contains("\"version\": 1") && !first.contains("level"));
         assert_eq!(record_feature_level(dir, 1).unwrap(), 1);
         assert_eq!(text(dir), first);
@@ -411,7 +420,8 @@ mod tests {
     #[test]
     fn a_higher_level_is_neither_recorded_nor_opened() {
         let (dir, _) = directory();
-        let (dir, higher) = (dir.path(), FEATURE_LEVELS.end() + 1);
+        let dir = dir.path();
+        let higher = FEATURE_LEVELS.end() + 1;
         record_feature_level(dir, 2).unwrap();
         let before = text(dir);
         assert!(record_feature_level(dir, higher).is_err());

@@ -5,19 +5,19 @@
 //! node.json                identity (identity.rs)
 //! raft.lock                held while a process has the stores open
 //! raft/<number>.seg        the log (log/segments.rs)
-//! raft/DURABLE             lower bound of what was synced (witness.rs)
-//! raft/peers.json          put there by an operator, and removed once it is carried out (recovery/)
+//! raft/DURABLE             lower bound of what was synced (log/witness.rs)
+//! raft/peers.json          written by an operator, removed once it is applied (recovery/)
 //! state/CURRENT            name of the live generation
 //! state/gen-<N>/           RocksDB: the state. CFs `kv`, `kv-b`: opaque key → mod_index u64 BE | value; CF `meta`
-//! state/gen-<N>/DAMAGED    or DIVERGED: the generation waits for a repair (state/condition.rs)
-//! snapshots/<index>-<term>-<node>/   RocksDB checkpoint of a generation, and what it covers (META)
+//! state/gen-<N>/DAMAGED    or DIVERGED: the generation needs repair (state/generation_health.rs)
+//! snapshots/<index>-<term>-<node>/   RocksDB checkpoint of a generation, and its metadata (META)
 //! snapshots/held-<N>/      checkpoint that is being read; removed at start
 //! recv/                    a snapshot that another node is sending; removed at start
 //! ```
 //! Changing anything here makes existing data directories unreadable. A new layout needs a new [`FORMAT`] and a feature level
 //! (`node/schema/README.md`), and the old one must still be read.
 
-/// Layout version kept in every record of the log, and in the state under [`META_FORMAT`]; any other number is refused.
+/// Layout version stored in every record of the log, and in the state under [`META_FORMAT`]; any other number is refused.
 pub(crate) const FORMAT: u32 = 1;
 
 /// Held (flock) by the process that has the stores open.
@@ -36,19 +36,19 @@ pub(crate) const DAMAGED_FILE: &str = "DAMAGED";
 pub(crate) const DIVERGED_FILE: &str = "DIVERGED";
 /// Directory of local snapshots.
 pub(crate) const SNAPSHOT_DIR: &str = "snapshots";
-/// In a snapshot's directory: what it covers. RocksDB leaves names it does not know alone.
+/// In a snapshot's directory: its last log id and membership. RocksDB ignores files with unknown names.
 pub(crate) const SNAPSHOT_META_FILE: &str = "META";
 /// Directory of the snapshot that is being received.
 pub(crate) const RECEIVE_DIR: &str = "recv";
 /// The witness file inside [`LOG_DIR`].
 pub(crate) const WITNESS_FILE: &str = "DURABLE";
 
-/// Inside [`LOG_DIR`]: this log lacks entries that the node had acknowledged; its text says which. It is never opened again.
+/// Inside [`LOG_DIR`]: marks a log that lacks entries which the node had acknowledged; its text says which. Such a log is never opened again.
 pub(crate) const ROLLED_BACK_FILE: &str = "SET-BACK";
 
 /// State database: opaque key → `mod_index u64 BE | value`.
 pub(crate) const CF_KV: &str = "kv";
-/// State database: as [`CF_KV`]. One of the two is live, the other takes what a restore brings.
+/// State database: like [`CF_KV`]. One of the two is live, and a restore stages its rows in the other.
 pub(crate) const CF_KV_B: &str = "kv-b";
 /// State database: the keys below.
 pub(crate) const CF_META: &str = "meta";
@@ -59,13 +59,13 @@ pub(crate) const META_FORMAT: &[u8] = b"format";
 pub(crate) const META_APPLIED: &[u8] = b"applied";
 /// State: the last applied membership.
 pub(crate) const META_MEMBERSHIP: &[u8] = b"membership";
-/// State: id of the last entry of the snapshot that this generation was made from; absent when it was made from none.
+/// State: id of the last entry of the snapshot that this generation was installed from; absent if it did not come from a snapshot.
 pub(crate) const META_INSTALLED: &[u8] = b"installed";
 /// State: number of `Put` operations ever applied, u64 BE.
 pub(crate) const META_PUT_COUNT: &[u8] = b"put_count";
-/// State: `restores u64 BE | id 16` of the last restore; absent before the first. An even number: [`CF_KV`] is live.
+/// State: `restores u64 BE | id 16` of the last restore; absent before the first. [`CF_KV`] is live while `restores` is even.
 pub(crate) const META_RESTORED: &[u8] = b"restored";
-/// State: the restore in progress, see [`crate::types::restore::Staging`].
+/// State: the restore in progress, see [`crate::types::restore::StagedRestore`].
 pub(crate) const META_STAGING: &[u8] = b"staging";
 /// State: `since u64 BE | through u64 BE`: the rows of [`no_effect_key`] and [`restore_key`] are complete for `(since, through]`.
 pub(crate) const META_TRACKED: &[u8] = b"tracked";
@@ -97,22 +97,22 @@ pub(crate) fn request_keys_end() -> [u8; 9] {
     request_key(1 << 62)
 }
 
-/// State meta CF: answers of the run of commands that ends at `index`; absent if all are empty.
+/// State meta CF: responses of the run of commands that ends at `index`; absent if all are empty.
 pub(crate) fn responses_key(index: u64) -> [u8; 9] {
     indexed_key(RESPONSES_PREFIX, index)
 }
 
-/// State meta CF: answer of the command at `index`, as earlier builds have written it.
+/// State meta CF: response of the command at `index`, in the form that earlier builds wrote.
 pub(crate) fn legacy_response_key(index: u64) -> [u8; 9] {
     indexed_key(LEGACY_RESPONSE_PREFIX, index)
 }
 
-/// State meta CF: empty; the command at `index` had no effect.
+/// State meta CF: marks the command at `index` as having had no effect. The value is empty.
 pub(crate) fn no_effect_key(index: u64) -> [u8; 9] {
     indexed_key(NO_EFFECT_PREFIX, index)
 }
 
-/// State meta CF: a restore was committed at `index`; the ID of the one before it.
+/// State meta CF: marks a restore that was committed at `index`. The value is the ID of the previous restore.
 pub(crate) fn restore_key(index: u64) -> [u8; 9] {
     indexed_key(RESTORE_PREFIX, index)
 }
@@ -138,7 +138,7 @@ pub(crate) fn live_family_after(restores: u64) -> &'static str {
     }
 }
 
-/// The family that is not live after `restores` restores: what a restore in progress has brought, else leftovers.
+/// The family that is not live after `restores` restores. It holds the staged rows of a restore in progress, or else leftovers.
 pub(crate) fn staging_family_after(restores: u64) -> &'static str {
     live_family_after(restores + 1)
 }

@@ -1,16 +1,10 @@
-//! Checks RocksDB's manifest before RocksDB reads it: what a power failure has torn is cut
-//! off, every other damage is refused.
+//! Checks RocksDB's manifest before RocksDB reads it: a write torn by a power failure is truncated, and any other damage is refused.
 //!
-//! Nothing is written to it before what was written last is synced. So no caller was promised
-//! the last record, which may be damaged anywhere, in whatever order its pages came to the disk. A damaged one with others behind it was
-//! synced, and what it held is missed.
+//! A record is written only after the previous one is synced. So the last record was never acknowledged, and may be damaged anywhere, whatever the order in which its pages reached the disk. A damaged record that is followed by others was synced, and its content is lost.
 //!
-//! RocksDB cannot tell: it refuses the one, and may go on behind the other as if it had never been there. And 11.8.1 reads for ever when it
-//! finds a record of a recycled log in a log that did not begin with one (`db/log_reader.cc`, `ReadPhysicalRecord`); one flipped bit
-//! in the kind of a record is enough.
+//! RocksDB cannot distinguish the two cases: it refuses the first, and in the second may continue as if the record had never existed. Also, version 11.8.1 loops forever when it finds a record of a recycled log in a log that did not begin with one (`db/log_reader.cc`, `ReadPhysicalRecord`); one flipped bit in a record's kind is enough.
 //!
-//! Layout: blocks of 32 KiB; in each, parts of records, `crc u32 LE | length u16 LE | kind u8 | payload`; fewer than seven bytes at the
-//! end of a block are filling. The checksum is CRC-32C of kind and payload, masked.
+//! Layout: blocks of 32 KiB, each holding fragments of records, `crc u32 LE | length u16 LE | kind u8 | payload`. Fewer than seven bytes at the end of a block are padding. The checksum is the masked CRC-32C of kind and payload.
 
 use std::{
     fs::File,
@@ -23,15 +17,21 @@ use crate::types::error::OpenError;
 const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
 
-/// Kinds of parts: a whole record, or the first, one in the middle, the last of one.
+/// Kinds of fragments: a complete record, or its first, a middle or its last fragment.
 const FRAGMENT_FULL: u8 = 1;
 const FRAGMENT_FIRST: u8 = 2;
 const FRAGMENT_MIDDLE: u8 = 3;
 const FRAGMENT_LAST: u8 = 4;
 
-/// Refuses a database at `path` that has lost something which was synced. A new one passes. If it is to be `written` to, what was
-/// torn is cut off, and the rest is made durable: what comes next is proof that it was.
-pub(crate) fn check(path: &Path, for_writing: bool) -> Result<(), OpenError> {
+/// How the database is about to be opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    ReadOnly,
+    ReadWrite,
+}
+
+/// Refuses a database at `path` whose manifest has lost synced data. A new database passes. With [`Access::ReadWrite`], a torn write is truncated and the rest is synced, because any later record is taken as proof of that sync.
+pub(crate) fn check(path: &Path, access: Access) -> Result<(), OpenError> {
     let Some(file) = current_manifest_path(path) else {
         return Ok(());
     };
@@ -39,6 +39,7 @@ pub(crate) fn check(path: &Path, for_writing: bool) -> Result<(), OpenError> {
         path: file.clone(),
         source,
     };
+
     match File::open(&file)
         .and_then(scan_manifest)
         .map_err(io_error)?
@@ -50,10 +51,11 @@ pub(crate) fn check(path: &Path, for_writing: bool) -> Result<(), OpenError> {
                 why: reason,
             });
         }
-        _ if !for_writing => return Ok(()),
+        _ if access == Access::ReadOnly => return Ok(()),
         ManifestState::Torn(offset) => truncate_torn_write(&file, offset).map_err(io_error)?,
         ManifestState::Empty | ManifestState::Intact => {}
     }
+
     File::open(&file)
         .and_then(|file| file.sync_all())
         .map_err(io_error)
@@ -63,39 +65,45 @@ fn truncate_torn_write(file: &Path, at: u64) -> io::Result<()> {
     tracing::info!(
         file = %file.display(),
         at,
-        "truncating an incomplete last write, such as a power failure leaves; it was never synced or acknowledged"
+        "truncating an incomplete last write, such as a power failure leaves; it was never \
+         synced or acknowledged"
     );
     File::options().write(true).open(file)?.set_len(at)
 }
 
-/// The manifest that `CURRENT` names. If something is wrong with that, RocksDB says so.
+/// The manifest that `CURRENT` names. Problems with `CURRENT` itself are left for RocksDB to report.
 fn current_manifest_path(path: &Path) -> Option<PathBuf> {
     let current = std::fs::read_to_string(path.join("CURRENT")).ok()?;
     let file = path.join(Path::new(current.trim_end()).file_name()?);
     file.is_file().then_some(file)
 }
 
-/// What a log is like.
+/// The result of scanning a manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ManifestState {
     Empty,
     Intact,
-    /// Whole up to this byte, and no record begins behind the one there.
+    /// Intact up to this offset, and no record follows the broken one there.
     Torn(u64),
-    /// Whole up to this byte, and a record begins behind the one there.
+    /// Intact up to this offset, and another record follows the broken one there.
     Damaged(u64),
 }
 
 fn scan_manifest(mut log: impl Read) -> io::Result<ManifestState> {
     let mut block = Vec::with_capacity(BLOCK_BYTES);
-    // Of bytes: before this block; whole.
-    let (mut block_start, mut intact_len) = (0, 0);
-    let (mut in_record, mut torn) = (false, false);
+    // File offset of the current block.
+    let mut block_start = 0;
+    // File offset after the last complete record.
+    let mut intact_len = 0;
+    let mut in_record = false;
+    let mut torn = false;
+
     loop {
         block.clear();
         log.by_ref()
             .take(BLOCK_BYTES as u64)
             .read_to_end(&mut block)?;
+
         let mut offset = 0;
         while !torn && offset + HEADER_BYTES <= block.len() {
             match (parse_fragment(&block, offset), in_record) {
@@ -110,7 +118,8 @@ fn scan_manifest(mut log: impl Read) -> io::Result<ManifestState> {
                 _ => torn = true,
             }
         }
-        // How long the damaged one was is not known: others may begin anywhere.
+
+        // The length of the broken record is unknown, so a later one may begin at any offset.
         let begins_record = |offset: usize| {
             matches!(
                 block.get(offset + HEADER_BYTES - 1),
@@ -120,6 +129,7 @@ fn scan_manifest(mut log: impl Read) -> io::Result<ManifestState> {
         if torn && (offset..block.len()).any(begins_record) {
             return Ok(ManifestState::Damaged(intact_len));
         }
+
         block_start += block.len() as u64;
         if block.len() < BLOCK_BYTES {
             return Ok(match block_start {
@@ -131,7 +141,7 @@ fn scan_manifest(mut log: impl Read) -> io::Result<ManifestState> {
     }
 }
 
-/// Kind and end of the part that begins at `at`, if it is whole.
+/// Returns the kind and end offset of the fragment at `offset`, if it is intact.
 fn parse_fragment(block: &[u8], offset: usize) -> Option<(u8, usize)> {
     let [c0, c1, c2, c3, low, high, kind] = *block.get(offset..)?.first_chunk::<HEADER_BYTES>()?;
     let end = offset + HEADER_BYTES + usize::from(u16::from_le_bytes([low, high]));
@@ -146,7 +156,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Where the records of a log are.
+    /// Returns the offset of every fragment in `log`.
     pub(crate) fn places(log: &[u8]) -> Vec<usize> {
         let mut places = Vec::new();
         for (number, block) in log.chunks(BLOCK_BYTES).enumerate() {
@@ -165,11 +175,12 @@ pub(crate) mod tests {
         places
     }
 
-    /// As RocksDB writes it: records of these lengths.
+    /// Builds a log with records of these lengths, as RocksDB writes it.
     fn log(lengths: &[usize]) -> Vec<u8> {
         let mut log = Vec::new();
         for length in lengths {
-            let (mut left, mut is_first) = (*length, true);
+            let mut left = *length;
+            let mut is_first = true;
             loop {
                 let room = BLOCK_BYTES - log.len() % BLOCK_BYTES;
                 if room < HEADER_BYTES {
@@ -201,7 +212,7 @@ pub(crate) mod tests {
 
     #[test]
     fn only_the_last_record_may_be_damaged() {
-        // Less than a header is left of the first block; the last record lies in three.
+        // Less than a header is left of the first block; the last record spans three blocks.
         let lengths = [
             BLOCK_BYTES - HEADER_BYTES - 3,
             0,
@@ -215,7 +226,7 @@ pub(crate) mod tests {
             .map(|count| log(&lengths[..count]).len())
             .collect();
         let last = *starts.last().unwrap();
-        // All of the short ones, some of the others, nothing of the filling.
+        // Damage every byte of the short records, some bytes of the long ones, and no padding.
         let some = (0..starts[1])
             .step_by(97)
             .chain((last..good.len()).step_by(97));

@@ -1,9 +1,8 @@
-//! Everything a node keeps on disk for Raft: opened together, checked against each other, closed together.
+//! Everything a node stores on disk for Raft. Log and state are opened together, checked against each other, and closed together.
 //!
 //! Invariants
 //! - One process at a time: a lock file is held as long as the stores are open.
-//! - The state is never ahead of the durable log, and agrees with it on the entry it stands at; anything else means
-//!   that data was lost or swapped, and is refused with the way to rejoin.
+//! - The state is never ahead of the durable log, and agrees with it on the last applied entry. Anything else means that data was lost or swapped, and is refused with advice on how to rejoin.
 
 pub mod format0;
 pub(crate) mod identity;
@@ -68,7 +67,7 @@ impl DirLock {
         Self::from_lock_result(dir, file, locked)
     }
 
-    /// For readers: changes nothing. A node creates the file before it opens anything, but a copy of the directory may lack it.
+    /// Locks for readers, without changing anything. A node creates the file before it opens anything, but a copy of the directory may lack it.
     fn acquire_shared(dir: &Path) -> Result<Self, OpenError> {
         let path = dir.join(LOCK_FILE);
         match File::open(&path) {
@@ -100,14 +99,12 @@ impl DirLock {
 }
 
 impl Stores {
-    /// Opens (or makes) the stores of `identity` in data directory `dir`. Blocks: milliseconds normally, longer when the
-    /// log is replayed after a crash.
+    /// Opens or creates the stores of `identity` in data directory `dir`. Blocks: normally for milliseconds, longer when the log is replayed after a crash.
     ///
     /// # Errors
-    /// `Locked` while another process has them; `Foreign` or `UnknownFormat` when they are not this node's or this
-    /// version's; `Damaged` when data that was there once is gone.
+    /// `Locked` while another process has them open; `Foreign` or `UnknownFormat` when they belong to another node or version; `Damaged` when stored data has been lost.
     pub fn open(dir: &Path, identity: &RaftIdentity) -> Result<Self, OpenError> {
-        // The log is created before these.
+        // The log is created before state and snapshots. If they exist without it, it was lost and must not be recreated.
         let current = dir.join(STATE_DIR).join(keys::CURRENT_FILE);
         let has_state = current.exists() || dir.join(keys::SNAPSHOT_DIR).exists();
         if has_state && !log::existence::has_segments(&dir.join(LOG_DIR)) {
@@ -116,8 +113,7 @@ impl Stores {
         Self::open_with(dir, identity, LogStore::open)
     }
 
-    /// Like [`Stores::open`], for a node that has been a member: its log is never created anew, because it stands for the node's votes
-    /// and for the entries that it has acknowledged.
+    /// Like [`Stores::open`], for a node that has been a member. Its log is never recreated, because it stands for the node's votes and for the entries that it has acknowledged.
     ///
     /// # Errors
     /// As [`Stores::open`]; also `Damaged` when the log or its vote is gone.
@@ -149,13 +145,15 @@ impl Stores {
             move |source| OpenError::Read { path, source }
         };
         format0::reject_if_format0(dir)?;
+
         let log_dir = dir.join(LOG_DIR);
         std::fs::create_dir_all(&log_dir).map_err(io_error(&log_dir))?;
         let lock = DirLock::acquire_exclusive(dir)?;
-        // The log's directory must not be lost with the power, either.
+        // The log's directory entry must also survive a power failure.
         File::open(dir)
             .and_then(|dir| dir.sync_all())
             .map_err(io_error(dir))?;
+
         let log = open_log(&log_dir, identity)?;
         let state = match open_state(dir, identity) {
             Ok(state) => Arc::new(state),
@@ -164,6 +162,7 @@ impl Stores {
                 return Err(error);
             }
         };
+
         let stores = Self {
             identity: identity.clone(),
             log,
@@ -180,18 +179,18 @@ impl Stores {
         Ok(stores)
     }
 
-    /// Ends what a crash has interrupted while a snapshot was installed: the state becomes the snapshot, and the log, if
-    /// it ends before that, begins behind it.
+    /// Completes a snapshot installation that a crash has interrupted: the snapshot becomes the state, and a log that ends before it is purged up to it.
     fn finish_install(&self) -> Result<(), OpenError> {
         let io_error = |source| OpenError::Read {
             path: self.log.path().to_owned(),
             source,
         };
         self.state.finish_install().map_err(io_error)?;
+
         let applied = self.state.position().borrow().applied;
         let installed = self.state.installed_log_id().map_err(io_error)?;
         match applied {
-            // Only then: entries applied after an installation are in the log, and with them what was purged.
+            // Only if nothing was applied after the installation: otherwise the log has those entries, and with them the purge.
             Some(applied) if Some(applied) == installed => {
                 if self
                     .log
@@ -211,6 +210,7 @@ impl Stores {
             path: self.log.path().to_owned(),
             why: reason,
         };
+
         let applied = self.state.position().borrow().applied;
         if let Some(purged) = self.log.last_purged()
             && applied.is_none_or(|applied| applied.index < purged.index)
@@ -221,6 +221,7 @@ impl Stores {
                 applied.map_or(0, |id| id.index)
             )));
         }
+
         let Some(applied) = applied else {
             return Ok(());
         };
@@ -231,6 +232,7 @@ impl Stores {
                 applied.index
             )));
         }
+
         let logged = self
             .log
             .log_id_at(applied.index)
@@ -244,7 +246,7 @@ impl Stores {
         Ok(())
     }
 
-    /// Local reads of the state.
+    /// The state, for local reads.
     #[must_use]
     pub fn state(&self) -> Arc<RaftState> {
         Arc::clone(&self.state)
@@ -258,7 +260,7 @@ impl Stores {
         }
     }
 
-    /// State first: it is the one that can be behind.
+    /// Closes the state first, because it is the one of the two that may lag behind.
     pub(crate) fn close_blocking(self) {
         self.state.close();
         self.log.close();
@@ -285,18 +287,18 @@ pub struct LogRow {
     pub index: u64,
     /// Term of the leader that proposed it.
     pub term: u64,
-    /// What it holds.
+    /// The entry's payload.
     pub content: LogContent,
 }
 
-/// What a log entry holds.
+/// The payload of a log entry.
 #[derive(Clone, Debug)]
 pub enum LogContent {
     /// A leader's first entry, or one that only takes an index.
     Blank,
     /// A command: opaque keys and values.
     Command(Command),
-    /// A membership: voters (one set, or two during a change) and everybody, for people to read.
+    /// A membership as human-readable text: the voters (one set, or two during a change) and all nodes.
     Membership(String),
 }
 
@@ -349,7 +351,7 @@ impl ReadOnlyStores {
     /// Every log entry, in order.
     ///
     /// # Errors
-    /// When the log cannot be read; each row for itself when it is damaged.
+    /// When the log cannot be read. A damaged entry is reported as an error item.
     pub fn log(&self) -> io::Result<impl Iterator<Item = io::Result<LogRow>> + '_> {
         Ok(self.log.entries().map(|entry| log_row(entry?)))
     }
@@ -357,7 +359,7 @@ impl ReadOnlyStores {
     /// Every key of the state as of its last flush: after a crash the newest entries are in the log only.
     ///
     /// # Errors
-    /// When the state cannot be read; each row for itself when it is damaged.
+    /// When the state cannot be read. A damaged row is reported as an error item.
     pub fn state(&self) -> io::Result<impl Iterator<Item = io::Result<StateRow>> + '_> {
         let live = state::live_family(&self.state)?;
         let rows = |family: &'static str, reported_family: &'static str| -> io::Result<_> {
@@ -380,6 +382,7 @@ impl ReadOnlyStores {
                 })
             }))
         };
+
         let kv = rows(live, keys::CF_KV)?;
         Ok(kv.chain(rows(keys::CF_META, keys::CF_META)?))
     }

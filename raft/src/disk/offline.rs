@@ -42,10 +42,10 @@ use crate::{
     },
 };
 
-/// See the module's description. No node can start on the directory while this exists.
+/// The data of a stopped node, with its whole log applied in memory. No node can start on the directory while this exists.
 pub struct OfflineState {
     db: Arc<DB>,
-    /// After the log is applied.
+    /// The position after the log is applied.
     position: StatePosition,
     replayed: ReplayedChanges,
     log_damage: Option<String>,
@@ -59,7 +59,7 @@ impl std::fmt::Debug for OfflineState {
 }
 
 impl OfflineState {
-    /// Opens the data directory `dir` of `identity`. A missing or damaged log is no error; see [`OfflineState::log_damage`]. Blocks.
+    /// Opens the data directory `dir` of `identity`. A missing or damaged log is not an error; see [`OfflineState::log_damage`]. Blocks.
     ///
     /// # Errors
     /// `Locked` while a node runs on it; otherwise when the state cannot be read.
@@ -90,25 +90,25 @@ impl OfflineState {
         self.log_damage.as_deref()
     }
 
-    /// Index of the last entry in it.
+    /// Index of the last applied entry.
     #[must_use]
     pub fn index(&self) -> u64 {
         applied_index(&self.position)
     }
 
-    /// Term of that entry.
+    /// Term of the last applied entry.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.position.applied.map_or(0, |id| id.leader_id.term)
     }
 
-    /// As [`State::put_count`](super::state::State::put_count).
+    /// See [`RaftState::put_count`](super::state::RaftState::put_count).
     #[must_use]
     pub fn put_count(&self) -> u64 {
         self.replayed.puts
     }
 
-    /// As [`Checkpoint::members`](super::state::Checkpoint::members).
+    /// See [`Checkpoint::members`](super::state::Checkpoint::members).
     #[must_use]
     pub fn members(&self) -> (Vec<(PeerInfo, bool)>, u64) {
         let membership = &self.position.membership;
@@ -125,7 +125,7 @@ impl OfflineState {
     /// Calls `visit` with key, log index of the last write and value of every row, in key order. Blocks.
     ///
     /// # Errors
-    /// Those of `visit`, and a damaged state.
+    /// Errors from `visit`, or a damaged state.
     pub fn for_each_row(
         &self,
         visit: impl FnMut(&[u8], u64, &[u8]) -> io::Result<()>,
@@ -142,7 +142,7 @@ struct OnDiskState {
 }
 
 impl OnDiskState {
-    /// The live generation, or the snapshot whose installation a crash has interrupted; and its path.
+    /// Opens the live generation, or the snapshot whose installation a crash has interrupted. Also returns its path.
     fn open(dir: &Path, identity: &RaftIdentity) -> Result<(PathBuf, Self), OpenError> {
         let state_dir = dir.join(STATE_DIR);
         let Some(number) = current_generation(&state_dir)? else {
@@ -156,8 +156,10 @@ impl OnDiskState {
             let reason = "its data differs from that of the other members".to_owned();
             return Err(OpenError::Damaged { path, why: reason });
         }
+
         let live = Self::open_path(&path)?;
         rocks::check_identity(&live.db, &path, identity)?;
+
         let snapshot = newest_snapshot(dir).map_err(|source| OpenError::Read {
             path: dir.to_owned(),
             source,
@@ -176,11 +178,11 @@ impl OnDiskState {
         };
         let db = Arc::new(rocks::open_read_only(path)?);
         let position = read_position(&db).map_err(io_error)?;
-        let outcomes = IdempotencyIndex::open(&db, applied_index(&position)).map_err(io_error)?;
+        let index = IdempotencyIndex::open(&db, applied_index(&position)).map_err(io_error)?;
         Ok(Self {
             db,
             position,
-            idempotency_index: Mutex::new(outcomes),
+            idempotency_index: Mutex::new(index),
         })
     }
 }
@@ -204,7 +206,7 @@ impl ApplyView for OnDiskState {
     }
 }
 
-/// Applies the entries behind `base` to `changes`. Returns why it stopped before the end of the log; an error is the state's.
+/// Applies the entries after `base` to `changes`. Returns the reason if it stopped before the end of the log. An `Err` means that the state cannot be read.
 fn replay_log(
     dir: &Path,
     identity: &RaftIdentity,
@@ -217,11 +219,13 @@ fn replay_log(
         }
         error.to_string()
     };
+
     let path = dir.join(LOG_DIR);
     let log = match ReadOnlyLog::open_after(&path, identity, base.position.applied) {
         Ok(log) => log,
         Err(error) => return Ok(Some(reason(error))),
     };
+
     let mut next = base.position.applied.map_or(0, |id| id.index + 1);
     for entry in log.entries() {
         let Ok(entry) = entry else {
@@ -241,5 +245,6 @@ fn replay_log(
         changes.set_applied(id);
         next = id.index + 1;
     }
+
     Ok(log.check_complete().err().map(reason))
 }

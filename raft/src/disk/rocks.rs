@@ -1,7 +1,7 @@
 //! How the state's RocksDB is opened, and the identity it carries.
 //!
 //! Invariants
-//! - Nothing that was synced is dropped silently: `manifest.rs` looks first, and RocksDB gets a manifest that is whole.
+//! - Synced data is never dropped silently: `manifest.rs` checks first, and RocksDB gets an intact manifest.
 //! - A database of another node, another cluster or another layout is refused.
 
 use std::{
@@ -22,14 +22,14 @@ use crate::{
     disk::{
         identity::RaftIdentity,
         keys::{CF_KV, CF_KV_B, CF_META, DAMAGED_FILE, META_FORMAT},
-        manifest,
+        manifest::{self, Access},
     },
     process::IS_SIMULATED,
     types::error::OpenError,
 };
 
 const FAMILIES: [&str; 3] = [CF_KV, CF_KV_B, CF_META];
-/// Table files travel in Raft snapshots and must open after a rollback, so a newer RocksDB's default must not apply by itself.
+/// Table files travel in Raft snapshots and must open after a rollback, so the version is pinned instead of following RocksDB's default.
 const TABLE_FORMAT: i32 = 7;
 
 fn db_options() -> Options {
@@ -40,9 +40,9 @@ fn db_options() -> Options {
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(1 << 20);
     options.set_log_level(LogLevel::Warn);
-    // Or a finished file's megabytes are written at once, and whoever syncs the log waits behind them.
+    // Otherwise a finished file's megabytes are written at once, and the log's sync waits behind them.
     options.set_bytes_per_sync(1 << 20);
-    // What is flushed is a whole number of batches, over all families.
+    // A flush then holds a whole number of batches, across all families.
     options.set_atomic_flush(true);
     options
 }
@@ -56,13 +56,12 @@ fn family_descriptors_with(
     auto_compaction: bool,
 ) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::Error> {
     let descriptor = |name: &&str| {
-        // The blocks of a file leave the cache with it. Or listings, which look into every new file, fill it with those of deleted ones.
-        // The crate has no setter for it.
+        // Evict a file's blocks from the cache when it is deleted. Otherwise listings, which read every new file, fill the cache with blocks of deleted ones. The crate has no setter for this option.
         let mut options =
             Options::default().get_options_from_string("uncache_aggressiveness=10000")?;
-        // Or the end of a digest's snapshot has files rewritten, unthrottled, only to clear their sequence numbers.
+        // Otherwise releasing a digest's snapshot causes files to be rewritten, unthrottled, only to clear their sequence numbers.
         options = options.get_options_from_string("bottommost_file_compaction_delay=4294967295")?;
-        // All are flushed when one is full: remembered answers should not be what fills the first.
+        // All families are flushed when one is full, and stored responses should not be what triggers that.
         let buffer = if *name == CF_META { 8 << 20 } else { 32 << 20 };
         options.set_write_buffer_size(buffer);
         options.set_level_zero_file_num_compaction_trigger(L0_COMPACTION_TRIGGER);
@@ -75,33 +74,30 @@ fn family_descriptors_with(
     FAMILIES.iter().map(descriptor).collect()
 }
 
-/// So many flushed files are merged into the rest at once. The rest is written again for it, in part or as a whole: fewer times, the
-/// more there is to merge. A reader may look into the filter of each.
+/// Number of flushed files that are compacted into the lower levels at once. Each compaction rewrites those levels in part or completely, so a higher number means fewer rewrites. In return, a read may have to check the filter of each file.
 const L0_COMPACTION_TRIGGER: i32 = 12;
 
-/// Blocks read from files: one cache for all live states, or each column family of each database has its own.
+/// One block cache for all live states. Otherwise each column family of each database would have its own.
 static SHARED_BLOCK_CACHE: LazyLock<Cache> =
     LazyLock::new(|| Cache::new_lru_cache(BLOCK_CACHE_BYTES));
-/// For listings and bookkeeping; rows are kept by themselves (`state/rows.rs`). What is not in memory is one
-/// call to the kernel away, which caches the files.
+/// The block cache serves only listings and bookkeeping; rows are cached individually (`state/row_cache.rs`). A miss costs one system call, because the kernel caches the files.
 const BLOCK_CACHE_BYTES: usize = 8 << 20;
 
-/// For reading what will not be read again soon: other blocks stay in the cache.
+/// Options for data that will not be read again soon, so that it evicts nothing from the block cache.
 pub(crate) fn uncached_read_options() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.fill_cache(false);
     options
 }
 
-/// For reading the keys that start with `prefix`. Without the bound, an iterator that leaves the prefix steps over every tombstone up to
-/// the next live key: after a bulk deletion, a scan of an empty folder would take as long as one of all that was deleted beside it.
+/// Options for reading the keys that start with `prefix`. Without the bound, an iterator that leaves the prefix steps over every tombstone up to the next live key: after a bulk deletion, a scan of an empty folder would take as long as a scan of everything that was deleted next to it.
 pub(crate) fn prefix_read_options(prefix: &[u8]) -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_iterate_range(PrefixRange(prefix));
     options
 }
 
-/// For reading one row, which is kept by itself or not at all. Made once: every request reads.
+/// Options for reading one row, which belongs in the row cache and not in the block cache. Created once, because every request reads.
 pub(crate) fn point_read_options() -> &'static ReadOptions {
     static ROW: LazyLock<ReadOptions> = LazyLock::new(uncached_read_options);
     &ROW
@@ -111,13 +107,13 @@ fn table_options(family: &str, block_cache: &Cache) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(block_cache);
     table.set_format_version(TABLE_FORMAT);
-    // The index of every file is in memory. Keys in one folder begin alike, and so are stored as differences.
+    // The index of every file is in memory. Keys in one folder share a prefix, so delta encoding makes it smaller.
     table.set_index_block_restart_interval(16);
     if family == CF_META {
-        // Remembered outcomes are read in ranges, at a start: fewer reads then, and an eighth of the index.
+        // Idempotency records are read in ranges at start-up. Large blocks mean fewer reads, and an eighth of the index size.
         table.set_block_size(32 << 10);
     } else {
-        // A start loads every index, and they stay in memory: a quarter of what they are with 4 KiB.
+        // Start-up loads every index, and they stay in memory. This makes them a quarter of their size with 4 KiB blocks.
         table.set_block_size(16 << 10);
         table.set_bloom_filter(10.0, false);
     }
@@ -126,30 +122,30 @@ fn table_options(family: &str, block_cache: &Cache) -> BlockBasedOptions {
 
 /// Opens the database at `path`, creating it when there is none.
 pub(crate) fn open(path: &Path) -> Result<DB, OpenError> {
-    manifest::check(path, true)?;
+    manifest::check(path, Access::ReadWrite)?;
     let mut options = db_options();
-    // Table files go past the page cache: what a node writes is rarely read again soon, what it merges is deleted next, and new pages
-    // cost more than the disk.
+
+    // Table files bypass the page cache: written data is rarely read again soon, compacted files are deleted next, and allocating new pages costs more than the disk I/O.
     if has_direct_io(path) {
         options.set_use_direct_io_for_flush_and_compaction(true);
-        // A buffer for each file that is merged, in locked memory; 2 MiB otherwise.
+        // Each file in a compaction gets a buffer of this size, in locked memory. The default is 2 MiB.
         options.set_compaction_readahead_size(512 << 10);
-        // The crate has no setter for it.
+        // The crate has no setter for this option.
         let direct = options.get_options_from_string("use_direct_io_for_compaction_reads=true");
         options = direct.map_err(|error| open_error(path, error))?;
     }
+
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    // See `stop_compacting`.
-    family_descriptors_with(
-        &SHARED_BLOCK_CACHE,
-        !IS_SIMULATED && !path.join(DAMAGED_FILE).exists(),
-    )
-    .and_then(|families| DB::open_cf_descriptors(&options, path, families))
-    .map_err(|error| open_error(path, error))
+
+    // See `set_auto_compaction`.
+    let auto_compaction = !IS_SIMULATED && !path.join(DAMAGED_FILE).exists();
+    family_descriptors_with(&SHARED_BLOCK_CACHE, auto_compaction)
+        .and_then(|families| DB::open_cf_descriptors(&options, path, families))
+        .map_err(|error| open_error(path, error))
 }
 
-/// Disabled for a damaged database: a compaction that reads the damage would make every later write fail.
+/// Enables or disables automatic compaction. It is disabled for a damaged database: a compaction that reads the damage would make every later write fail.
 pub(crate) fn set_auto_compaction(db: &DB, enabled: bool) -> io::Result<()> {
     let disabled = if enabled { "false" } else { "true" };
     FAMILIES.iter().try_for_each(|name| {
@@ -158,7 +154,7 @@ pub(crate) fn set_auto_compaction(db: &DB, enabled: bool) -> io::Result<()> {
     })
 }
 
-/// Whether files beside `path` can be written past the page cache. Not every file system can; the answer is only about speed.
+/// Whether the file system of `path` supports direct I/O. This affects only speed.
 fn has_direct_io(path: &Path) -> bool {
     let parent = path.parent().unwrap_or(path);
     let flags = OFlags::TMPFILE | OFlags::DIRECT | OFlags::WRONLY | OFlags::CLOEXEC;
@@ -167,8 +163,8 @@ fn has_direct_io(path: &Path) -> bool {
 
 /// Opens an existing database without changing a byte of it.
 pub(crate) fn open_read_only(path: &Path) -> Result<DB, OpenError> {
-    manifest::check(path, false)?;
-    // A cache that ends with it. Every snapshot is opened once, and would leave blocks in the other one that nobody can ask for again.
+    manifest::check(path, Access::ReadOnly)?;
+    // A private cache that is dropped with the database. Every snapshot is opened once, and would leave unreachable blocks in the shared cache.
     let block_cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
     family_descriptors(&block_cache)
         .and_then(|families| {
@@ -177,10 +173,9 @@ pub(crate) fn open_read_only(path: &Path) -> Result<DB, OpenError> {
         .map_err(|error| open_error(path, error))
 }
 
-/// Opens a database read-only and reads all blocks of its table files from the disk, which verifies their checksums. `meter` is told the
-/// size of each row.
+/// Opens a database read-only and reads all blocks of its table files from the disk, which verifies their checksums. `throttle` is called with the size of each row.
 pub(crate) fn read_every_block(path: &Path, throttle: ReadThrottle<'_>) -> io::Result<DB> {
-    manifest::check(path, false).map_err(io::Error::other)?;
+    manifest::check(path, Access::ReadOnly).map_err(io::Error::other)?;
     let mut options = db_options();
     options.set_use_direct_reads(has_direct_io(path));
     options.enable_statistics();
@@ -188,6 +183,7 @@ pub(crate) fn read_every_block(path: &Path, throttle: ReadThrottle<'_>) -> io::R
     let db = family_descriptors(&block_cache)
         .and_then(|families| DB::open_cf_descriptors_read_only(&options, path, families, false))
         .map_err(|error| io::Error::other(open_error(path, error)))?;
+
     for name in FAMILIES {
         let mut read_options = uncached_read_options();
         read_options.set_readahead_size(256 << 10);
@@ -204,7 +200,8 @@ pub(crate) fn read_every_block(path: &Path, throttle: ReadThrottle<'_>) -> io::R
         }
         rows.status().map_err(io::Error::other)?;
     }
-    // RocksDB does without a filter that fails its checksum, and only counts that.
+
+    // RocksDB ignores a filter that fails its checksum, and reports it only in the statistics.
     let statistics = options.get_statistics().unwrap_or_default();
     let mut lines = statistics.lines();
     let count = lines.find_map(|line| line.strip_prefix("rocksdb.block.checksum.mismatch.count "));
@@ -216,14 +213,14 @@ pub(crate) fn read_every_block(path: &Path, throttle: ReadThrottle<'_>) -> io::R
 }
 
 fn open_error(path: &Path, source: rocksdb::Error) -> OpenError {
-    // No version takes families away, so one that this program does not name is one that a later version has added.
+    // No version removes column families, so an unknown one was added by a later version.
     if source.as_ref().contains("Column families not opened") {
         return OpenError::Newer {
             path: path.to_owned(),
             why: source.to_string(),
         };
     }
-    // A file that RocksDB knows of and does not find is no less a loss than one that does not check.
+    // A missing file that the manifest lists is data loss, just like a failed checksum.
     let is_missing = source.as_ref().contains("No such file");
     if source.kind() == rocksdb::ErrorKind::Corruption || is_missing {
         return OpenError::Damaged {
@@ -237,18 +234,18 @@ fn open_error(path: &Path, source: rocksdb::Error) -> OpenError {
     }
 }
 
-/// What the state's database takes up.
+/// Disk and memory usage of the state's database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseSize {
-    /// Table files on disk, bytes.
+    /// Bytes of the table files on disk.
     pub files: u64,
-    /// Written and not in table files yet, bytes of memory.
+    /// Bytes of the memtables: data that is written but not yet flushed to table files.
     pub memory: u64,
-    /// Keys, as RocksDB estimates them.
+    /// RocksDB's estimate of the number of keys.
     pub keys: u64,
 }
 
-/// Asks RocksDB; a number it does not give counts as 0.
+/// Queries RocksDB's properties. One that is unavailable counts as 0.
 pub(crate) fn database_size(db: &DB) -> DatabaseSize {
     let sum = |property: &str| {
         let families = FAMILIES.iter();
@@ -264,14 +261,20 @@ pub(crate) fn database_size(db: &DB) -> DatabaseSize {
     }
 }
 
-/// Makes sure that the database is this node's. A new one (no format key) is claimed by the caller.
-///
-/// `Ok(false)`: it has no format key yet.
+/// Whether a database has an owner.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Ownership {
+    ThisNode,
+    /// It has no format key yet. The caller claims a new database.
+    Unclaimed,
+}
+
+/// Checks that the database does not belong to another node, cluster or layout.
 pub(crate) fn check_identity(
     db: &DB,
     path: &Path,
     identity: &RaftIdentity,
-) -> Result<bool, OpenError> {
+) -> Result<Ownership, OpenError> {
     let format_value = cf(db, CF_META)
         .and_then(|meta| db.get_cf(meta, META_FORMAT).map_err(io::Error::other))
         .map_err(|source| OpenError::Read {
@@ -279,10 +282,10 @@ pub(crate) fn check_identity(
             source,
         })?;
     let Some(format_value) = format_value else {
-        return Ok(false);
+        return Ok(Ownership::Unclaimed);
     };
     identity.check_owns(path, &format_value)?;
-    Ok(true)
+    Ok(Ownership::ThisNode)
 }
 
 /// A column family's handle; every family is created at open, so its absence is an error like any other.
@@ -291,7 +294,7 @@ pub(crate) fn cf<'db>(db: &'db DB, name: &str) -> io::Result<&'db ColumnFamily> 
         .ok_or_else(|| io::Error::other(format!("column family `{name}` is missing")))
 }
 
-/// Drops the last reference to a database here and now, so that it is closed when this returns.
+/// Closes a database on this thread, waiting up to five seconds for the other references to be dropped.
 pub(crate) fn close_when_unshared(db: Arc<DB>) {
     let mut db = db;
     for _ in 0..500 {
@@ -313,7 +316,8 @@ mod tests {
     #[test]
     fn blocks_leave_the_cache_with_their_files() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut options, block_cache) = (db_options(), Cache::new_lru_cache(BLOCK_CACHE_BYTES));
+        let mut options = db_options();
+        let block_cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         options.set_avoid_unnecessary_blocking_io(false);
@@ -321,7 +325,7 @@ mod tests {
         let db = DB::open_cf_descriptors(&options, dir.path(), families).unwrap();
         let family = cf(&db, CF_KV).unwrap();
         for _ in 0..4 {
-            // Two keys: files with one are only moved.
+            // Write two keys, because a compaction only moves files that have one.
             db.put_cf(family, "a", [7; 32 << 10]).unwrap();
             db.put_cf(family, "b", [7; 32 << 10]).unwrap();
             db.flush_cf(family).unwrap();

@@ -1,7 +1,7 @@
 //! Opens a data directory whose state is damaged and whose log is not.
 //!
 //! Invariants
-//! - A log that is damaged, or that lacks what the state has applied, is refused: its vote could undo a write.
+//! - A log that is damaged, or that lacks entries which the state has applied, is refused: its vote could undo a write.
 //! - A state that can be neither rebuilt here nor fetched from another member is refused, and its files stay.
 
 use std::{io, path::Path, sync::Arc};
@@ -19,8 +19,7 @@ use crate::types::{
 };
 
 impl Stores {
-    /// As [`Stores::reopen`], for a node that will run. A damaged state is rebuilt from the node's own snapshot and log if these are
-    /// intact. Otherwise one that does not open is [withheld](State::is_withheld) until Raft has fetched another member's.
+    /// Like [`Stores::reopen`], for a node that will run. A damaged state is rebuilt from the node's own snapshot and log if these are intact. Otherwise a state that does not open is [withheld](RaftState::is_withheld) until Raft has fetched another member's.
     ///
     /// # Errors
     /// Those of [`Stores::reopen`]; for a state that does not open, only if it cannot be rebuilt and there is no other member.
@@ -32,16 +31,25 @@ impl Stores {
             }
             Err(error) => error,
         };
-        let is_outside_state = matches!(&error, OpenError::Damaged { path, .. } if !path.starts_with(dir.join(STATE_DIR)));
-        let Some(reason) = open_damage_reason(&error).filter(|_| !is_outside_state) else {
+
+        let is_outside_state = matches!(
+            &error,
+            OpenError::Damaged { path, .. } if !path.starts_with(dir.join(STATE_DIR))
+        );
+        if is_outside_state {
+            return Err(error);
+        }
+        let Some(reason) = open_damage_reason(&error) else {
             return Err(error);
         };
+
         let placeholder = |dir: &Path, identity: &RaftIdentity| {
             RaftState::open_placeholder(dir, identity, &reason)
         };
         let Ok(stores) = Self::open_parts(dir, identity, LogStore::reopen, placeholder) else {
             return Err(error);
         };
+
         rebuild_if_damaged(&stores.state, &stores.log);
         if stores.state.is_withheld() && !stores.has_peers() {
             stores.close_blocking();
@@ -50,9 +58,10 @@ impl Stores {
         Ok(stores)
     }
 
-    /// Verifies every checksum of the state, and rebuilds a damaged one if this node can by itself. Only before Raft starts.
+    /// Verifies every checksum of the state, and rebuilds a damaged one from local data if possible. Call it only before Raft starts.
     pub(crate) async fn scrub_and_rebuild(&self) -> io::Result<()> {
-        let (state, log) = (Arc::clone(&self.state), self.log.clone());
+        let state = Arc::clone(&self.state);
+        let log = self.log.clone();
         run_blocking_io(move || {
             let scrubbed = state.scrub(&mut |_| Ok(()));
             if state.damage().is_none() {
@@ -77,7 +86,7 @@ impl Stores {
 }
 
 fn rebuild_if_damaged(state: &RaftState, log: &LogStore) {
-    // A diverged state may have left its rows in the snapshot.
+    // A diverged state is not rebuilt locally: the snapshot may contain its wrong rows.
     let Some(damage) = state
         .damage()
         .filter(|damage_found| damage_found.kind == DamageKind::State)
@@ -88,7 +97,10 @@ fn rebuild_if_damaged(state: &RaftState, log: &LogStore) {
     match intact_log.and_then(|()| state.rebuild(log.last_purged())) {
         Ok(()) => tracing::warn!("{damage}; rebuilt it from this node's own snapshot and log"),
         Err(error) => {
-            tracing::error!(%error, "{damage}; it cannot be rebuilt from this node's own snapshot and log");
+            tracing::error!(
+                %error,
+                "{damage}; it cannot be rebuilt from this node's own snapshot and log"
+            );
         }
     }
 }

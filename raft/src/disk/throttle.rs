@@ -2,5 +2,5 @@
 
 use std::io;
 
-/// Is told of the bytes that were just read. It may sleep, and ends the work by returning an error.
+/// Called with the number of bytes just read. It may sleep, and cancels the work by returning an error.
 pub(crate) type ReadThrottle<'a> = &'a mut dyn FnMut(usize) -> io::Result<()>;

@@ -1,14 +1,12 @@
-//! When this node takes a snapshot, and how much of its log it keeps behind one.
+//! Decides when this node takes a snapshot, and how much of the log before it is kept.
 //!
-//! In: how far the state is, how much log there is, how far the members are. Out: snapshots, purged log, free disk; free memory when
-//! a load has ended.
+//! In: the applied index, the size of the log, the members' progress. Out: snapshots, a purged log, freed disk space, and freed memory when a write load has ended.
 //!
 //! Invariants
-//! - What is purged is covered by a snapshot on this disk (openraft checks that as well).
-//! - A member that answers and is behind does not lose the log it still needs, within [`MAX_HELD_BYTES`]: otherwise one that
-//!   has just got a snapshot would need the next one, for ever.
-//! - Nor does a consumer of the change stream, within the same bound and while the disk has room.
-//! - A failure (a full disk) costs nothing but the snapshot; it is tried again.
+//! - Only entries covered by a snapshot on this disk are purged (openraft checks that as well).
+//! - A responsive member that lags does not lose the log that it still needs, within [`MAX_HELD_BYTES`]. Otherwise a member that has just received a snapshot would need the next one, forever.
+//! - The same holds for a consumer of the change stream, within the same bound and while the disk has enough free space.
+//! - A failure (a full disk) loses only the snapshot, which is retried.
 
 use std::{
     sync::{
@@ -37,38 +35,37 @@ use crate::{
     types::age,
 };
 
-/// Log kept for members that are behind, bytes.
+/// Maximum bytes of log kept for lagging members.
 const MAX_HELD_BYTES: u64 = 1 << 30;
 /// The hold of a node whose change stream has no consumer.
 pub(crate) const NO_HOLD: u64 = u64::MAX;
-/// A member that has not answered for this many election time-outs catches up by snapshot, if need be.
+/// No log is kept for a member that has not responded for this many election timeouts. It catches up by snapshot if necessary.
 const UNREACHABLE_ELECTION_TIMEOUTS: u32 = 5;
-/// At least this long between two snapshots that the amount of log asks for.
+/// Minimum time between two snapshots that the size of the log triggers.
 const MIN_SNAPSHOT_GAP: Duration = Duration::from_secs(5);
-/// After a failure.
+/// Delay before a failed snapshot is retried.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(15);
-/// At most this long between two checks whether a member still needs the log before the same snapshot.
+/// Maximum time between two checks whether a member still needs the log before the same snapshot.
 const MAX_PURGE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A load has ended when the memtables have grown by less than [`QUIET_GROWTH_BYTES`] bytes in this time.
+/// A write load has ended when the memtables have grown by less than [`QUIET_GROWTH_BYTES`] in this time.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
 const QUIET_GROWTH_BYTES: u64 = 64 << 10;
-/// Bytes of memtables that are flushed then. Smaller files would have the rest merged again too often.
+/// Minimum size of the memtables for a flush after a load. Smaller files would cause compactions too often.
 const MIN_FLUSH_BYTES: u64 = 4 << 20;
 
 /// When a node takes a snapshot, and how much log it keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotOptions {
-    /// Entries applied since the last snapshot that make another one worth it.
+    /// Number of entries applied since the last snapshot that triggers another one.
     pub threshold: u64,
-    /// How often that is looked at: each node waits between once and twice as long, at random, so that they do not all
-    /// do it at once.
+    /// How often `threshold` is checked. Each node waits between once and twice this long, at random, so that they do not all take a snapshot at once.
     pub interval: Duration,
-    /// Entries kept in the log behind a snapshot, for members that were away a moment.
+    /// Entries kept in the log before a snapshot, for members that were briefly unavailable.
     pub trailing_logs: u64,
-    /// At most this many bytes of them.
+    /// Maximum bytes of those trailing entries.
     pub trailing_bytes: u64,
-    /// Bytes of log since the last snapshot after which there is another one, whatever `threshold` and `interval` say.
+    /// Bytes of log since the last snapshot that trigger another one, regardless of `threshold` and `interval`.
     pub log_bytes: u64,
 }
 
@@ -90,7 +87,7 @@ impl Default for SnapshotOptions {
     }
 }
 
-/// What decides.
+/// The inputs to the snapshot and purge decisions.
 #[derive(Clone, Copy, Debug, Default)]
 struct CompactionInputs {
     applied: u64,
@@ -98,18 +95,18 @@ struct CompactionInputs {
     snapshot_index: Option<u64>,
     /// Index of the last purged entry; 0: none.
     purged: u64,
-    /// Bytes of log behind the snapshot.
+    /// Bytes of log after the snapshot.
     bytes_since_snapshot: u64,
-    /// The lowest index behind which there are at most `trailing_bytes`.
+    /// The lowest index after which there are at most `trailing_bytes`.
     trailing_bytes_index: u64,
-    /// The first entry that a member or the change stream still needs is behind this one; `None`: nobody needs any.
+    /// A member or the change stream still needs the entries after this index; `None`: none are needed.
     needed_after: Option<u64>,
-    /// The lowest index behind which there are at most [`MAX_HELD_BYTES`] bytes.
+    /// The lowest index after which there are at most [`MAX_HELD_BYTES`] bytes.
     max_held_index: u64,
 }
 
 impl CompactionInputs {
-    /// Whether a snapshot is to be taken now. `looked`: the interval is over.
+    /// Whether a snapshot is due now. The entry threshold applies only if `interval_elapsed`.
     fn is_snapshot_due(&self, options: &SnapshotOptions, interval_elapsed: bool) -> bool {
         let new_entries = self
             .applied
@@ -146,7 +143,7 @@ pub(crate) async fn run(
         no_snapshot_before: Instant::now(),
         purged_for_snapshot: None,
         next_purge_check: Instant::now(),
-        memtable_sample: (Instant::now(), 0),
+        memtable_sample: MemtableSample::now(0),
         cluster,
         vitals,
         state,
@@ -154,6 +151,7 @@ pub(crate) async fn run(
         change_stream_hold: hold,
         options,
     };
+
     let tick = (options.interval / 2).clamp(Duration::from_millis(20), Duration::from_millis(500));
     loop {
         sleep(tick).await;
@@ -161,21 +159,36 @@ pub(crate) async fn run(
     }
 }
 
-/// Whether little was written to memtables that had `before` bytes [`QUIET_PERIOD`] ago, and have `now`.
+/// Whether little was written to memtables that had `previous_bytes` [`QUIET_PERIOD`] ago.
 fn is_quiet(previous_bytes: u64, current_bytes: u64) -> bool {
     current_bytes.abs_diff(previous_bytes) < QUIET_GROWTH_BYTES
 }
 
-/// Whether such memtables are to be flushed.
+/// Whether the memtables are quiet, and large enough to be flushed.
 fn should_flush(previous_bytes: u64, current_bytes: u64) -> bool {
     current_bytes >= MIN_FLUSH_BYTES && is_quiet(previous_bytes, current_bytes)
 }
 
-/// Between once and twice `interval`.
+/// A random duration between once and twice `interval`.
 fn with_jitter(interval: Duration) -> Duration {
     interval
         + interval
             .mul_f64(f64::from(u32::try_from(random() >> 32).unwrap_or(0)) / f64::from(u32::MAX))
+}
+
+/// The size of the memtables at one time.
+struct MemtableSample {
+    taken_at: Instant,
+    bytes: u64,
+}
+
+impl MemtableSample {
+    fn now(bytes: u64) -> Self {
+        Self {
+            taken_at: Instant::now(),
+            bytes,
+        }
+    }
 }
 
 struct CompactionTask {
@@ -186,15 +199,13 @@ struct CompactionTask {
     /// See [`crate::Raft::hold_changes`].
     change_stream_hold: Arc<AtomicU64>,
     options: SnapshotOptions,
-    /// When the threshold is looked at next.
     next_threshold_check: Instant,
-    /// No snapshot before this.
     no_snapshot_before: Instant,
-    /// The snapshot behind which the log was purged last, and when to look at that again.
+    /// Index of the snapshot for which the log was last purged.
     purged_for_snapshot: Option<u64>,
+    /// When to check again whether more can be purged for the same snapshot.
     next_purge_check: Instant,
-    /// When the memtables were last measured, and their bytes then.
-    memtable_sample: (Instant, u64),
+    memtable_sample: MemtableSample,
 }
 
 impl CompactionTask {
@@ -212,20 +223,26 @@ impl CompactionTask {
         {
             self.take_snapshot().await;
         }
+
         self.purge().await;
         let has_free_space = self.vitals.free_space() == FreeSpace::Sufficient;
         if let Err(error) = self.log.reclaim(has_free_space).await {
             tracing::warn!(%error, "failed to reclaim the disk space of purged log entries");
         }
-        // A flush that finds the disk full stops the state; and RocksDB's threads are not simulated.
-        if has_free_space && !IS_SIMULATED && self.memtable_sample.0.elapsed() >= QUIET_PERIOD {
+
+        // A flush that finds the disk full stops the state. RocksDB's threads are not simulated.
+        if has_free_space
+            && !IS_SIMULATED
+            && self.memtable_sample.taken_at.elapsed() >= QUIET_PERIOD
+        {
             self.release_memory().await;
         }
     }
 
-    /// Has the memtables flushed, and the log's tail dropped, if a load has ended.
+    /// Flushes the memtables and shrinks the log's tail if a write load has ended.
     async fn release_memory(&mut self) {
-        let (state, previous_bytes) = (Arc::clone(&self.state), self.memtable_sample.1);
+        let state = Arc::clone(&self.state);
+        let previous_bytes = self.memtable_sample.bytes;
         let flushed = snapshot::run_blocking_io(move || {
             state.observe_background_errors();
             let memtable_bytes = state.database_size().memory;
@@ -241,7 +258,7 @@ impl CompactionTask {
         if is_quiet(previous_bytes, memtable_bytes) {
             self.log.release_memory();
         }
-        self.memtable_sample = (Instant::now(), memtable_bytes);
+        self.memtable_sample = MemtableSample::now(memtable_bytes);
     }
 
     fn inputs(&self) -> CompactionInputs {
@@ -261,22 +278,28 @@ impl CompactionTask {
         }
     }
 
-    /// How far the change stream's consumer is, if it can still continue and the disk has room for that.
+    /// The position of the change stream's consumer, if it can still continue and the disk has enough free space.
     fn change_consumer_index(&self) -> Option<u64> {
         let purged = self.log.last_purged().map_or(0, |id| id.index);
         let after = self.change_stream_hold.load(Ordering::Relaxed);
-        ((purged..NO_HOLD).contains(&after) && self.vitals.free_space() == FreeSpace::Sufficient)
-            .then_some(after)
+        let can_continue = (purged..NO_HOLD).contains(&after);
+        if can_continue && self.vitals.free_space() == FreeSpace::Sufficient {
+            Some(after)
+        } else {
+            None
+        }
     }
 
-    /// How far the member is that is furthest behind, of those that can still be caught up by log.
+    /// The lowest matched index among the members that can still catch up from the log.
     fn slowest_member_index(&self) -> Option<u64> {
         let purged = self.log.last_purged().map_or(0, |id| id.index);
         let own_id = self.cluster.raft_id;
         let unreachable_after = self.cluster.timing.election_max * UNREACHABLE_ELECTION_TIMEOUTS;
         let links = self.cluster.links.as_ref()?;
+
         self.cluster.metrics(|metrics| {
-            let (matched, acked) = (metrics.replication.as_ref()?, metrics.heartbeat.as_ref()?);
+            let matched = metrics.replication.as_ref()?;
+            let acked = metrics.heartbeat.as_ref()?;
             let needed_by_member = |(id, matched): (&u64, &Option<crate::types::LogId>)| {
                 if let Some(sending) = links.snapshots_in_flight(*id) {
                     return Some(sending);
@@ -288,7 +311,7 @@ impl CompactionTask {
                     return None;
                 }
                 let matched = matched.map_or(0, |id| id.index);
-                // Who is further behind needs a snapshot anyway, and continues behind that.
+                // A member that is behind the purge point needs a snapshot anyway, and continues after that.
                 (matched >= purged).then_some(matched)
             };
             matched.iter().filter_map(needed_by_member).min()
@@ -296,8 +319,10 @@ impl CompactionTask {
     }
 
     async fn take_snapshot(&mut self) {
-        let (started, counters) = (Instant::now(), &self.state.counters);
+        let started = Instant::now();
+        let counters = &self.state.counters;
         self.no_snapshot_before = started + MIN_SNAPSHOT_GAP;
+
         let state = Arc::clone(&self.state);
         match snapshot::run_blocking_io(move || snapshot::build(&state)).await {
             Ok(built) => {
@@ -311,14 +336,17 @@ impl CompactionTask {
                     took = ?started.elapsed(),
                     "took a snapshot"
                 );
-                // An error means that Raft has stopped, which its owner learns elsewhere.
+                // An error means that Raft has stopped, which is reported to its owner elsewhere.
                 drop(self.cluster.raft_core.trigger().snapshot().await);
             }
             Err(error) => {
                 increment(&counters.build_failures, 1);
                 self.no_snapshot_before = started + SNAPSHOT_RETRY_DELAY;
                 self.next_threshold_check = self.next_threshold_check.min(self.no_snapshot_before);
-                tracing::warn!(%error, "taking a snapshot failed; the log grows until a snapshot succeeds");
+                tracing::warn!(
+                    %error,
+                    "taking a snapshot failed; the log grows until a snapshot succeeds"
+                );
             }
         }
     }
@@ -328,7 +356,8 @@ impl CompactionTask {
         if self.state.damage().is_some() && self.log.last_purged().is_none() {
             return;
         }
-        let (inputs, now) = (self.inputs(), Instant::now());
+        let inputs = self.inputs();
+        let now = Instant::now();
         if self.purged_for_snapshot == inputs.snapshot_index && now < self.next_purge_check {
             return;
         }
@@ -337,7 +366,7 @@ impl CompactionTask {
         };
         self.purged_for_snapshot = inputs.snapshot_index;
         self.next_purge_check = now + self.options.interval.min(MAX_PURGE_INTERVAL);
-        // An error means that Raft has stopped, which its owner learns elsewhere.
+        // An error means that Raft has stopped, which is reported to its owner elsewhere.
         drop(self.cluster.raft_core.trigger().purge_log(upto).await);
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use self::vitals::{FreeSpace, ReportedHealth};
 use crate::net::{HealthReply, PeerCall, PeerReply, cluster::ClusterHandle};
 
-/// How fit member `id` says it is; `None`: it does not say.
+/// Requests the health of member `id`; `None` if it does not report it.
 pub(crate) async fn fetch_health(
     cluster: &ClusterHandle,
     id: u64,
@@ -28,7 +28,7 @@ impl From<ReportedHealth> for HealthReply {
             room: health.free_space.to_u32(),
             sync_us: health.median_sync_us.unwrap_or(0),
             running_us: health.in_flight_sync_us,
-            // All that keeps a leader of version 0.1.0 from transferring leadership to this node.
+            // Only this flag keeps a leader of version 0.1.0 from transferring leadership to a damaged node.
             stopping: health.stopping || health.damaged,
             min_level: health.min_level,
             max_level: health.max_level,

@@ -2,10 +2,8 @@
 //!
 //! Invariants
 //! - The check before a proposal reads one atomic number.
-//! - A node that is short of room takes no proposals; one that has almost none takes no entries either. Neither ever
-//!   loses anything by that: what was refused was not acknowledged.
-//! - Leadership moves only to a node that is known to be better, and a node that gave it away waits before it does so
-//!   again: two slow nodes do not pass it back and forth.
+//! - A node that is low on disk space accepts no proposals; one that has almost none accepts no entries either. No data is lost by that, because a refused write was not acknowledged.
+//! - Leadership moves only to a node that is known to be healthier, and a node that transferred it waits before it does so again: two slow nodes do not pass it back and forth.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering},
@@ -14,26 +12,26 @@ use std::{
 
 use crate::disk::{level::FEATURE_LEVELS, log::sync_times::micros};
 
-/// Entries, and their bytes, that may be in the log and not applied before proposals are refused.
+/// Maximum number of unapplied entries in the log before proposals are refused.
 pub(crate) const MAX_BACKLOG_ENTRIES: u64 = 200_000;
-/// Free room counts as enough again only this much above the limit it fell below: a quarter.
+/// After free space has fallen below a limit, it must exceed the limit by a quarter to recover.
 const HYSTERESIS_DIVISOR: u64 = 4;
-/// A disk on which one sync has been running this long hangs, however quick the others were.
+/// A disk counts as hung once one sync has been in flight for this long, however fast the others were.
 const HUNG_SYNC_THRESHOLD: Duration = Duration::from_secs(1);
-/// A better node syncs in less than this part of the time.
+/// A successor must sync at least this many times faster than the leader.
 const SUCCESSOR_SPEEDUP_FACTOR: u64 = 4;
-/// Entries by which a node that is to lead may lag.
+/// Maximum number of entries by which a successor may lag.
 const MAX_SUCCESSOR_LAG_ENTRIES: u64 = 1000;
 
-/// Room on the data directory's disk.
+/// Free space on the data directory's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FreeSpace {
-    /// Enough.
+    /// At or above the reserve.
     #[default]
     Sufficient,
-    /// Below the reserve: the node does not lead if it can help it, and takes no proposals.
+    /// Below the reserve: the node avoids leading, and accepts no proposals.
     Low,
-    /// Below half of the reserve: it takes no entries from a leader either, and does not stand for election.
+    /// Below half of the reserve: it accepts no entries from a leader either, and does not campaign.
     Critical,
 }
 
@@ -46,7 +44,7 @@ impl FreeSpace {
         }
     }
 
-    /// An unknown number, of a newer version, is no recommendation.
+    /// An unknown number, from a newer version, counts as `Critical`.
     pub(crate) fn from_u32(number: u32) -> Self {
         match number {
             0 => Self::Sufficient,
@@ -56,7 +54,7 @@ impl FreeSpace {
     }
 }
 
-/// What `free` bytes mean after `before`, with `reserve` bytes to keep free.
+/// Classifies `free` bytes against the `reserve`, with hysteresis from the `previous` class.
 pub(crate) fn classify_free_space(previous: FreeSpace, free: u64, reserve: u64) -> FreeSpace {
     let is_below = |limit: u64, was_below: bool| {
         let margin = if was_below {
@@ -75,29 +73,28 @@ pub(crate) fn classify_free_space(previous: FreeSpace, free: u64, reserve: u64) 
     }
 }
 
-/// Bytes to keep free on a disk of `size` bytes when the operator has not said: 2 %, at least 96 MiB (half of it takes what log and
-/// state may still have to write: full memtables are 40 MiB), at most 1 GiB.
+/// Default bytes to keep free on a disk of `size` bytes: 2 %, at least 96 MiB and at most 1 GiB. Half of the minimum holds what log and state may still have to write: full memtables are 40 MiB.
 pub(crate) fn default_reserve(size: u64) -> u64 {
     (size / 50).clamp(96 << 20, 1 << 30)
 }
 
-/// Why a proposal is refused before it is made.
+/// Why a proposal is refused before it reaches the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Backpressure {
     /// Too many entries wait to be applied.
     Backlog,
-    /// The disk has no room.
+    /// Free disk space is below the reserve.
     DiskFull,
 }
 
-/// Shared by those who watch and those who act on it.
+/// This node's current health, shared between the tasks that measure it and those that act on it.
 #[derive(Debug, Default)]
 pub(crate) struct RaftVitals {
     free_space: AtomicU8,
     is_backlogged: AtomicU8,
-    /// Median time of a sync over the last seconds, microseconds; 0: not known.
+    /// Median sync duration over the last seconds, in microseconds; 0: unknown.
     median_sync_us: AtomicU64,
-    /// Age of the sync that runs, microseconds; 0: none does.
+    /// Age of the sync in flight, in microseconds; 0: there is none.
     in_flight_sync_us: AtomicU64,
     stopping: AtomicBool,
     damaged: AtomicBool,
@@ -105,7 +102,7 @@ pub(crate) struct RaftVitals {
 }
 
 impl RaftVitals {
-    /// `None`: go on.
+    /// The reason to refuse proposals now, if there is one.
     pub(crate) fn backpressure(&self) -> Option<Backpressure> {
         if self.free_space() != FreeSpace::Sufficient {
             return Some(Backpressure::DiskFull);
@@ -163,13 +160,13 @@ impl RaftVitals {
     }
 }
 
-/// How fit a node says it is.
+/// The health that a node reports to other members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReportedHealth {
     pub(crate) free_space: FreeSpace,
-    /// Median time of its log's syncs, microseconds.
+    /// Median duration of its log's syncs, in microseconds.
     pub(crate) median_sync_us: Option<u64>,
-    /// Age of the sync that runs, microseconds; 0: none does.
+    /// Age of the sync in flight, in microseconds; 0: there is none.
     pub(crate) in_flight_sync_us: u64,
     /// It is about to shut down, and must not become the leader.
     pub(crate) stopping: bool,
@@ -187,32 +184,32 @@ impl ReportedHealth {
         !self.stopping && self.free_space != FreeSpace::Critical
     }
 
-    /// Whether its disk hangs.
+    /// Whether a sync has been in flight for [`HUNG_SYNC_THRESHOLD`] or longer.
     pub(crate) fn is_disk_hung(&self) -> bool {
         self.in_flight_sync_us >= micros(HUNG_SYNC_THRESHOLD)
     }
 
-    /// What the next sync may take, microseconds; `None`: nobody knows.
+    /// Expected duration of the next sync, in microseconds; `None`: unknown.
     fn expected_sync_us(&self) -> Option<u64> {
         self.median_sync_us
             .max(Some(self.in_flight_sync_us).filter(|age| *age != 0))
     }
 }
 
-/// Why a leader would rather not lead.
+/// Why a leader should transfer leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UnfitToLead {
     /// See [`ReportedHealth::damaged`].
     Damaged,
-    /// See [`Room`].
+    /// Its disk is nearly full; see [`FreeSpace`].
     NoRoom,
-    /// One sync does not end.
+    /// A sync has been in flight for too long.
     Hangs,
     /// Its syncs take longer than a heartbeat.
     Slow,
 }
 
-/// Whether a leader in this state should look for another one.
+/// The reason why a leader with this health should transfer leadership, if there is one.
 pub(crate) fn unfit_reason(own: ReportedHealth, heartbeat: Duration) -> Option<UnfitToLead> {
     if own.damaged {
         return Some(UnfitToLead::Damaged);
@@ -223,22 +220,26 @@ pub(crate) fn unfit_reason(own: ReportedHealth, heartbeat: Duration) -> Option<U
     if own.is_disk_hung() {
         return Some(UnfitToLead::Hangs);
     }
-    own.median_sync_us
+    if own
+        .median_sync_us
         .is_some_and(|time| time > micros(heartbeat))
-        .then_some(UnfitToLead::Slow)
+    {
+        return Some(UnfitToLead::Slow);
+    }
+    None
 }
 
 /// Another voter, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SuccessorCandidate {
     pub(crate) id: u64,
-    /// Entries of the leader's log that are not known to be on it.
+    /// Number of the leader's entries that are not known to be replicated to it.
     pub(crate) lag: u64,
-    /// `None`: it does not say; an older version does not.
+    /// `None`: not reported, for example by an older version.
     pub(crate) health: Option<ReportedHealth>,
 }
 
-/// Who should lead instead of a node that is `why` unfit. `candidates` have answered the leader lately.
+/// Chooses the successor of a leader that is unfit for `reason`. `candidates` must have responded to the leader recently.
 pub(crate) fn choose_successor(
     reason: UnfitToLead,
     own: ReportedHealth,
@@ -257,7 +258,7 @@ pub(crate) fn choose_successor(
         (UnfitToLead::Hangs | UnfitToLead::Slow, Some(health)) => {
             let own = own.expected_sync_us().unwrap_or(0);
             let is_fast_enough = |time: u64| time.saturating_mul(SUCCESSOR_SPEEDUP_FACTOR) <= own;
-            // One that has had little to sync is better than one that cannot.
+            // A node with too few syncs to measure is still better than one whose disk hangs.
             let accept_unknown = reason == UnfitToLead::Hangs;
             health.free_space == FreeSpace::Sufficient
                 && candidate.lag <= MAX_SUCCESSOR_LAG_ENTRIES
@@ -266,11 +267,15 @@ pub(crate) fn choose_successor(
                     .map_or(accept_unknown, is_fast_enough)
         }
     };
+
     let rank = |candidate: &&SuccessorCandidate| {
         let has_health = candidate.health.is_some();
-        let sync = candidate.health.and_then(|health| health.median_sync_us);
-        // A damaged leader may be unable to bring its successor up to date.
-        let sync = sync.filter(|_| reason != UnfitToLead::Damaged);
+        // A damaged leader may be unable to bring its successor up to date, so lag decides instead of sync speed.
+        let sync = if reason == UnfitToLead::Damaged {
+            None
+        } else {
+            candidate.health.and_then(|health| health.median_sync_us)
+        };
         (
             !has_health,
             candidate.lag > MAX_SUCCESSOR_LAG_ENTRIES,
@@ -279,6 +284,7 @@ pub(crate) fn choose_successor(
             candidate.id,
         )
     };
+
     candidates
         .iter()
         .filter(is_eligible)

@@ -1,7 +1,6 @@
 //! The task that updates [`RaftVitals`] and transfers leadership when this node should not lead.
 //!
-//! In: room on the disk, times of the log's syncs, what was appended and applied. Out: the vitals, and transfers of
-//! leadership to a voter that says it is fitter.
+//! In: free disk space, the log's sync durations, the appended and applied indexes. Out: the vitals, and leadership transfers to a voter that reports better health.
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -28,12 +27,11 @@ use crate::{
     types::age,
 };
 
-/// How often room and backlog are looked at: a busy node writes tens of megabytes a second.
+/// How often free space and backlog are polled. A busy node writes tens of megabytes a second.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Looks in a second.
 const POLLS_PER_SECOND: u32 = 5;
 
-/// A node that has given leadership away, or has found nobody to take it, waits this long before it tries again.
+/// How long a node waits before it tries again, after it has transferred leadership or has found no successor.
 fn transfer_retry_delay(reason: UnfitToLead) -> Duration {
     Duration::from_secs(match reason {
         UnfitToLead::Damaged | UnfitToLead::NoRoom | UnfitToLead::Hangs => 5,
@@ -41,7 +39,14 @@ fn transfer_retry_delay(reason: UnfitToLead) -> Duration {
     })
 }
 
-/// What the task works on.
+/// Space on the disk that holds a directory.
+struct DiskSpace {
+    /// Free bytes that this process may use.
+    free_bytes: u64,
+    total_bytes: u64,
+}
+
+/// The task that monitors this node's health.
 pub(crate) struct Watchdog {
     pub(crate) cluster: ClusterHandle,
     pub(crate) vitals: Arc<RaftVitals>,
@@ -58,14 +63,18 @@ impl Watchdog {
     pub(crate) async fn run(self) {
         let mut ticks = tokio::time::interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut window, mut polls) = (SyncWindow::default(), 0u32);
+        let mut window = SyncWindow::default();
+        let mut polls = 0u32;
         let mut disk_poll = None;
         let mut last_attempt: Option<(UnfitToLead, Instant)> = None;
+
         loop {
             ticks.tick().await;
             self.update_backlog();
             self.update_free_space(&mut disk_poll).await;
-            let (vitals, times) = (&self.vitals, self.log.sync_times());
+
+            let vitals = &self.vitals;
+            let times = self.log.sync_times();
             vitals.set_in_flight_sync_us(times.in_flight_us());
             polls += 1;
             if polls == POLLS_PER_SECOND {
@@ -73,6 +82,7 @@ impl Watchdog {
                 vitals.set_median_sync_us(window.advance_and_median_us(times));
                 self.record_leader_contact();
             }
+
             let heartbeat = self.cluster.timing.heartbeat;
             if let Some(reason) = unfit_reason(vitals.health(), heartbeat)
                 && last_attempt.is_none_or(|(previous_reason, attempted_at)| {
@@ -90,7 +100,7 @@ impl Watchdog {
     fn update_backlog(&self) {
         let last = self.log.last_log_id().map_or(0, |id| id.index);
         let unapplied = last.saturating_sub(self.state.applied());
-        // A halted state would apply no proposal, so none is taken.
+        // A halted state would apply no proposal, so report a full backlog to refuse them.
         let is_halted = self.state.is_halted();
         self.vitals
             .set_backlog(if is_halted { u64::MAX } else { unapplied });
@@ -98,29 +108,27 @@ impl Watchdog {
 
     fn record_leader_contact(&self) {
         let acked = self.cluster.metrics(|metrics| {
-            let is_leader = metrics.state.is_leader();
-            metrics
-                .last_quorum_acked
-                .filter(|_| is_leader)
-                .map(|acked_at| age(&acked_at))
+            if !metrics.state.is_leader() {
+                return None;
+            }
+            metrics.last_quorum_acked.map(|acked_at| age(&acked_at))
         });
         if let Some(acked) = acked {
             instruments().leader_contact.record(seconds(acked));
         }
     }
 
-    /// `looking`: the look that is in flight.
-    async fn update_free_space(&self, in_flight: &mut Option<JoinHandle<io::Result<(u64, u64)>>>) {
+    /// Polls the free disk space. `in_flight` carries a poll that has not finished over to the next call.
+    async fn update_free_space(&self, in_flight: &mut Option<JoinHandle<io::Result<DiskSpace>>>) {
         let dir = self.dir.clone();
-        // A disk that hangs must hold neither an async thread nor this task, which transfers leadership because of it.
-        let poll =
-            in_flight.get_or_insert_with(|| spawn_blocking(move || free_and_total_bytes(&dir)));
+        // A hung disk must block neither an async thread nor this task, which has to transfer leadership because of it.
+        let poll = in_flight.get_or_insert_with(|| spawn_blocking(move || disk_space(&dir)));
         let Ok(poll) = timeout(POLL_INTERVAL, poll).await else {
             return;
         };
         *in_flight = None;
-        let (free, size) = match poll {
-            Ok(Ok(sizes)) => sizes,
+        let space = match poll {
+            Ok(Ok(space)) => space,
             Ok(Err(error)) => {
                 tracing::debug!(%error, "failed to determine the free disk space");
                 return;
@@ -130,18 +138,21 @@ impl Watchdog {
                 return;
             }
         };
-        let reserve = self.reserve_bytes.unwrap_or_else(|| default_reserve(size));
+
+        let reserve = self
+            .reserve_bytes
+            .unwrap_or_else(|| default_reserve(space.total_bytes));
         let vitals = &self.vitals;
-        let (previous, current) = (
-            vitals.free_space(),
-            classify_free_space(vitals.free_space(), free, reserve),
-        );
+        let previous = vitals.free_space();
+        let current = classify_free_space(vitals.free_space(), space.free_bytes, reserve);
         if previous == current {
             return;
         }
-        // See [`crate::members::candidacy`] for what follows of it for elections.
+
+        // See `members::candidacy` for the effect on elections.
         vitals.set_free_space(current);
-        let (free_mib, reserve_mib) = (free >> 20, reserve >> 20);
+        let free_mib = space.free_bytes >> 20;
+        let reserve_mib = reserve >> 20;
         match current {
             FreeSpace::Sufficient => tracing::info!(
                 free_mib,
@@ -150,12 +161,14 @@ impl Watchdog {
             FreeSpace::Low => tracing::error!(
                 free_mib,
                 reserve_mib,
-                "the disk is nearly full: this node rejects writes and transfers leadership; free up disk space"
+                "the disk is nearly full: this node rejects writes and transfers leadership; free \
+                 up disk space"
             ),
             FreeSpace::Critical => tracing::error!(
                 free_mib,
                 reserve_mib,
-                "the disk is full except for the last reserve: this node rejects log entries and falls behind; free up disk space"
+                "the disk is full except for the last reserve: this node rejects log entries and \
+                 falls behind; free up disk space"
             ),
         }
     }
@@ -184,7 +197,7 @@ impl Watchdog {
         }
     }
 
-    /// The other voters that have answered lately, and what they say of themselves.
+    /// The other eligible voters that have responded recently, with the health that they report.
     async fn candidates(&self) -> Vec<SuccessorCandidate> {
         let max_ack_age = self.cluster.timing.election_max;
         let is_log_damaged = self.log.damage().is_some();
@@ -213,10 +226,11 @@ impl Watchdog {
                         last.saturating_sub(matched_log_id.map_or(0, |id| id.index)),
                     )
                 })
-                // An offer stops all writes until it is taken, which a node that lacks a damaged entry cannot do.
+                // A transfer blocks all writes until the target takes over, which it cannot do if it lacks a damaged entry.
                 .filter(|(_, lag)| !is_log_damaged || *lag <= uncommitted)
                 .collect()
         });
+
         let queries = responsive.into_iter().map(|(id, lag)| async move {
             SuccessorCandidate {
                 id,
@@ -228,19 +242,21 @@ impl Watchdog {
     }
 }
 
-/// Bytes that can be written to the disk of `dir` before a node there takes no more writes; `reserve` as in
-/// [`Options::min_free_disk`](crate::Options::min_free_disk).
+/// Bytes that can be written to the disk of `dir` before a node there stops accepting writes. `reserve` is as in [`RaftOptions::min_free_disk`](crate::RaftOptions::min_free_disk).
 ///
 /// # Errors
-/// What the system says of that disk.
+/// When the file system cannot be queried.
 pub fn free_bytes_above_reserve(dir: &std::path::Path, reserve: Option<u64>) -> io::Result<u64> {
-    let (free, size) = free_and_total_bytes(dir)?;
-    Ok(free.saturating_sub(reserve.unwrap_or_else(|| default_reserve(size))))
+    let space = disk_space(dir)?;
+    let reserve = reserve.unwrap_or_else(|| default_reserve(space.total_bytes));
+    Ok(space.free_bytes.saturating_sub(reserve))
 }
 
-/// Free bytes that this process may use, and size, of the disk that holds `dir`.
-fn free_and_total_bytes(dir: &std::path::Path) -> io::Result<(u64, u64)> {
+fn disk_space(dir: &std::path::Path) -> io::Result<DiskSpace> {
     let stat = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-    Ok((bytes(stat.f_bavail), bytes(stat.f_blocks)))
+    Ok(DiskSpace {
+        free_bytes: bytes(stat.f_bavail),
+        total_bytes: bytes(stat.f_blocks),
+    })
 }

@@ -22,26 +22,25 @@ use crate::{
     types::damage::{Damage, DamageKind, is_damage_detection_enabled},
 };
 
-/// Checks at a time.
 const MAX_CONCURRENT_CHECKS: usize = 8;
 /// Election timeouts without a poll after which a check is cancelled.
 const CHECK_TTL_ELECTION_TIMEOUTS: u32 = 20;
 /// Election timeouts within which this node must apply the entry at which digests are computed.
 const APPLY_ELECTION_TIMEOUTS: u32 = 30;
 
-/// By the request id of the command at which their digests are computed.
+/// The checks in flight, by the request id of the command at which their digests are computed.
 #[derive(Default)]
 pub(super) struct IntegrityChecks(Mutex<BTreeMap<[u8; 16], Arc<Mutex<IntegrityCheck>>>>);
 
 struct IntegrityCheck {
-    /// When it is cancelled, unless it is polled before.
+    /// The check is cancelled at this time. Each poll extends it.
     expires_at: Instant,
     digest: Option<StateDigest>,
     reply: CheckReply,
 }
 
 impl IntegrityMonitor {
-    /// Begins a check. The coordinator proposes the command afterwards.
+    /// Starts a check. The coordinator proposes the command afterwards.
     pub(crate) fn start_check(self: &Arc<Self>, call: &StartCheckCall) -> PeerReply {
         let Ok(verification_id) = <[u8; 16]>::try_from(call.round.as_slice()) else {
             return PeerReply::Failed("the verification ID is not 16 bytes".to_owned());
@@ -49,6 +48,7 @@ impl IntegrityMonitor {
         if !is_damage_detection_enabled() {
             return PeerReply::Failed("verification is disabled".to_owned());
         }
+
         let check = Arc::new(Mutex::new(IntegrityCheck {
             expires_at: Instant::now() + self.election_timeouts(CHECK_TTL_ELECTION_TIMEOUTS),
             digest: None,
@@ -62,13 +62,17 @@ impl IntegrityMonitor {
             }
             checks.insert(verification_id, Arc::clone(&check));
         }
+
         let point = self.state.digest_requests.register(verification_id);
         let speed = if call.throttled {
             VerifySpeed::Throttled
         } else {
             VerifySpeed::Full
         };
-        let (this, task_token, scrub) = (Arc::clone(self), self.tasks.tracker.token(), call.scrub);
+
+        let this = Arc::clone(self);
+        let task_token = self.tasks.tracker.token();
+        let scrub = call.scrub;
         spawn_blocking(move || {
             let _running = task_token;
             let is_cancelled =
@@ -102,11 +106,11 @@ impl IntegrityMonitor {
                 }
             }
         };
-        let mut meter = |bytes| throttle.consume(bytes).map(drop);
-        self.state.digest(point, &mut meter)
+        let mut on_read = |bytes| throttle.consume(bytes).map(drop);
+        self.state.digest(point, &mut on_read)
     }
 
-    /// Scrubs if there is a throttle for it, and publishes the result.
+    /// Scrubs if `scrub` provides a throttle, and publishes the result.
     fn finish_check(
         &self,
         check: &Mutex<IntegrityCheck>,
@@ -118,10 +122,14 @@ impl IntegrityMonitor {
             ..CheckReply::default()
         };
         match &digest {
-            Ok(digest) => (reply.index, reply.digest) = (digest.index, digest.sha256.to_vec()),
+            Ok(digest) => {
+                reply.index = digest.index;
+                reply.digest = digest.sha256.to_vec();
+            }
             Err(error) => reply.error = format!("no digest: {error}"),
         }
-        // Before the scrub: a repair may end meanwhile.
+
+        // Read the damage before the scrub, because a repair may finish during it.
         let mut damage = self.damage();
         match scrub.map(|throttle| self.scrub(throttle)) {
             Some(Ok(scrubbed)) => {
@@ -135,11 +143,13 @@ impl IntegrityMonitor {
             reply.diverged = damage.kind == DamageKind::Diverged;
             reply.damage = damage.to_string();
         }
+
         let mut check = lock(check);
-        (check.digest, check.reply) = (digest.ok(), reply);
+        check.digest = digest.ok();
+        check.reply = reply;
     }
 
-    /// Reports how far a check is. With a verdict, ends it.
+    /// Reports the progress of a check. A call with a verdict ends the check.
     pub(crate) fn poll_check(&self, call: PollCheckCall) -> PeerReply {
         let verification_id = <[u8; 16]>::try_from(call.round.as_slice()).unwrap_or_default();
         let Some(check) = lock(&self.checks.0).get(&verification_id).cloned() else {
@@ -147,10 +157,12 @@ impl IntegrityMonitor {
                 "the node has restarted, or the verification has expired".to_owned(),
             );
         };
-        // The entry came within a snapshot, or was never written.
+
+        // If the digest request is still pending, its entry arrived within a snapshot or was never written.
         if self.state.applied() >= call.index {
             drop(self.state.digest_requests.remove(&verification_id));
         }
+
         let ttl = match call.verdict {
             Some(_) => Duration::ZERO,
             None => self.election_timeouts(CHECK_TTL_ELECTION_TIMEOUTS),
@@ -160,6 +172,7 @@ impl IntegrityMonitor {
             check.expires_at = Instant::now() + ttl;
             (check.digest.clone(), check.reply.clone())
         };
+
         if let Some(verdict) = call.verdict {
             lock(&self.checks.0).remove(&verification_id);
             if let Some(digest) = digest.filter(|digest| digest.index == call.index) {
@@ -183,6 +196,7 @@ impl IntegrityMonitor {
         if verdict.digest.is_empty() {
             return;
         }
+
         stats.digests_undecided = false;
         stats.last_comparison_ms = now_ms();
         if verdict.digest != own_digest.sha256 {

@@ -1,10 +1,9 @@
-//! Coordinates a verification. Any member can.
+//! Coordinates a verification. Any member can be the coordinator.
 //!
 //! ```text
 //! StartCheck to every member ─► propose an empty command ─► PollCheck until all are done ─► PollCheck with the verdict
 //! ```
-//! The command's request id names the verification, and its log index is where digests are computed. To a member that was not told
-//! before, or that runs an older version, it is a command like any other: no format changes, and a replay of the log computes nothing.
+//! The command's request id identifies the verification, and its log index is where digests are computed. To a member that did not receive `StartCheck`, or that runs an older version, it is an ordinary command: no format changes, and a replay of the log computes nothing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,9 +26,9 @@ use crate::{
 
 /// Election timeouts for which a member may fail to respond to polls.
 const UNRESPONSIVE_ELECTION_TIMEOUTS: u32 = 5;
-/// Longest periodic comparison.
+/// Timeout of a periodic comparison.
 const PERIODIC_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
-/// A periodic comparison that this node could not take part in is repeated after this, or after the interval.
+/// A periodic comparison that this node could not take part in is retried after this delay, or after the interval if that is shorter.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// One member in a verification.
@@ -42,21 +41,27 @@ struct VerificationParticipant {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ParticipantPhase {
     Running,
-    /// It waits for the verdict.
+    /// It has finished and waits for the verdict.
     Done,
-    /// It takes no part, or no longer.
+    /// It never joined the verification, or has dropped out.
     Excluded,
 }
 
 impl VerificationParticipant {
     fn set_status(&mut self, phase: ParticipantPhase, status: VerifyStatus, detail: String) {
-        (self.phase, self.result.status, self.result.detail) = (phase, status, detail);
+        self.phase = phase;
+        self.result.status = status;
+        self.result.detail = detail;
     }
 
     fn finish(&mut self, reply: CheckReply, index: Option<u64>) {
-        let digest = <[u8; 32]>::try_from(reply.digest).ok();
-        self.result.digest = digest.filter(|_| Some(reply.index) == index);
+        self.result.digest = if Some(reply.index) == index {
+            <[u8; 32]>::try_from(reply.digest).ok()
+        } else {
+            None
+        };
         self.result.scrubbed_bytes = reply.scrubbed_bytes;
+
         let incomplete = |detail: &str| (VerifyStatus::Incomplete, detail.to_owned());
         let (status, detail) = if reply.diverged {
             (VerifyStatus::Diverged, reply.damage)
@@ -76,7 +81,7 @@ impl VerificationParticipant {
 }
 
 impl IntegrityMonitor {
-    /// Starts a comparison when this node has not taken part in one for an interval, whoever started that.
+    /// Starts a comparison when this node has not taken part in one for an interval, including those that other members coordinate.
     pub(super) async fn compare_periodically(self: Arc<Self>) {
         loop {
             self.wait_until_due(|| *lock(&self.last_comparison_at))
@@ -84,7 +89,8 @@ impl IntegrityMonitor {
             let previous_comparison = *lock(&self.last_comparison_at);
             let deadline = Instant::now() + PERIODIC_TIMEOUT;
             let verification = self.verify(false, VerifySpeed::Throttled, deadline).await;
-            let (index, healthy) = (verification.index, verification.is_healthy());
+            let index = verification.index;
+            let healthy = verification.is_healthy();
             tracing::info!(index, healthy, "digest comparison finished");
             if *lock(&self.last_comparison_at) == previous_comparison {
                 let interval = self.options.borrow().interval;
@@ -113,8 +119,13 @@ impl IntegrityMonitor {
                 .map(|member| self.start_member_check(member, &start)),
         )
         .await;
+
         let proposed = tokio::time::timeout_at(deadline, self.propose_empty(verification_id)).await;
-        let index = proposed.ok().and_then(Result::ok).map(|item| item.index);
+        let index = proposed
+            .ok()
+            .and_then(Result::ok)
+            .map(|applied| applied.index);
+
         let mut poll = PollCheckCall {
             round: verification_id.to_vec(),
             index: index.unwrap_or(0),
@@ -124,7 +135,7 @@ impl IntegrityMonitor {
             join_all(
                 members
                     .iter_mut()
-                    .map(|item| self.poll_participant(item, &poll, index)),
+                    .map(|member| self.poll_participant(member, &poll, index)),
             )
             .await;
             let is_running =
@@ -134,15 +145,17 @@ impl IntegrityMonitor {
             }
             sleep(self.cluster.timing.heartbeat).await;
         }
-        let mut results: Vec<_> = members.iter().map(|item| item.result.clone()).collect();
+
+        let mut results: Vec<_> = members.iter().map(|member| member.result.clone()).collect();
         let verdict = DigestVerdict::from_members(&results);
         for result in &mut results {
             verdict.apply_to(result);
         }
+
         poll.verdict = Some(verdict.into());
         let participating = members
             .iter()
-            .filter(|item| item.phase != ParticipantPhase::Excluded);
+            .filter(|member| member.phase != ParticipantPhase::Excluded);
         join_all(participating.map(|member| self.send_verdict(member.result.raft_id, &poll))).await;
         ClusterVerification {
             index,
@@ -195,7 +208,7 @@ impl IntegrityMonitor {
         member.set_status(ParticipantPhase::Excluded, status, detail);
     }
 
-    /// Also polls a member that is done, which would otherwise forget its digest before the verdict.
+    /// Polls one member, even if it is done: otherwise its check would expire before the verdict.
     async fn poll_participant(
         &self,
         member: &mut VerificationParticipant,
@@ -205,6 +218,7 @@ impl IntegrityMonitor {
         if member.phase == ParticipantPhase::Excluded {
             return;
         }
+
         let reason = match self.poll_member(member.result.raft_id, poll).await {
             Ok(PeerReply::Check(reply)) => {
                 member.last_response = Instant::now();
@@ -222,6 +236,7 @@ impl IntegrityMonitor {
             Ok(PeerReply::Failed(reason)) | Err(reason) => reason,
             Ok(_) => "unexpected response".to_owned(),
         };
+
         if member.phase == ParticipantPhase::Running {
             member.set_status(ParticipantPhase::Excluded, VerifyStatus::Incomplete, reason);
         }
@@ -231,7 +246,11 @@ impl IntegrityMonitor {
     /// A member that misses the verdict learns it from the next comparison.
     async fn send_verdict(&self, id: u64, verdict: &PollCheckCall) {
         if let Err(error) = self.poll_member(id, verdict).await {
-            tracing::warn!(node = id, %error, "a member did not receive the result of a digest comparison");
+            tracing::warn!(
+                node = id,
+                %error,
+                "a member did not receive the result of a digest comparison"
+            );
         }
     }
 

@@ -1,7 +1,6 @@
 //! Detects, contains and repairs damage to this node's copy of the data.
 //!
-//! In: damage that any reader of the disk has marked (`disk/state/condition.rs`), periodic scrubs, comparisons of digests with the
-//! other members. Out: the node's health, and a state, snapshot and log that are intact again.
+//! In: damage that any reader of the disk has marked (`disk/state/generation_health.rs`), periodic scrubs, comparisons of digests with the other members. Out: the node's health, and a state, snapshot and log that are intact again.
 //!
 //! Invariants
 //! - A damaged node keeps its log and its vote.
@@ -43,7 +42,7 @@ use crate::{
 /// Election timeouts for which an empty command is retried: enough for a leader change.
 const PROPOSE_ELECTION_TIMEOUTS: u32 = 10;
 
-/// See the module's description.
+/// Owns the tasks that detect and repair damage on this node, and the state that they share.
 pub(crate) struct IntegrityMonitor {
     cluster: ClusterHandle,
     state: Arc<RaftState>,
@@ -51,14 +50,14 @@ pub(crate) struct IntegrityMonitor {
     writes: Arc<CommandProposer>,
     snapshot_receiver: SnapshotReceiver,
     tasks: TaskSupervisor,
-    /// Ends the work on blocking threads.
+    /// Cancels the work on blocking threads.
     stop: CancellationToken,
     options: watch::Sender<ScrubOptions>,
     stats: Mutex<IntegrityStats>,
     checks: IntegrityChecks,
     /// When this node last took part in a comparison.
     last_comparison_at: Mutex<Option<Instant>>,
-    /// The majority that last overruled this node's digest.
+    /// The voters whose majority last overruled this node's digest.
     majority_voters: Mutex<Vec<u64>>,
     /// The damage that has been contained, and may now be repaired.
     contained_damage: watch::Sender<Option<Damage>>,
@@ -92,12 +91,13 @@ impl IntegrityMonitor {
             majority_voters: Mutex::default(),
             contained_damage: watch::Sender::default(),
         });
+
         if !is_damage_detection_enabled() {
             return integrity;
         }
         tasks.spawn_critical("damage monitor", Arc::clone(&integrity).monitor());
         tasks.spawn_critical("repair", Arc::clone(&integrity).run_repair_loop());
-        // They sleep on blocking threads, which the simulation does not have.
+        // These tasks sleep on blocking threads, which the simulation does not have.
         if !IS_SIMULATED {
             tasks.spawn_critical("scrub", Arc::clone(&integrity).scrub_periodically());
             tasks.spawn_critical("damage recheck", Arc::clone(&integrity).recheck_damage());
@@ -119,9 +119,9 @@ impl IntegrityMonitor {
         *lock(&self.stats)
     }
 
-    /// Publishes damage to the leadership rules, the log and the disk.
+    /// Polls for damage, and reports it to the vitals, which affect leadership, to the server log and to the disk.
     async fn monitor(self: Arc<Self>) {
-        // A runtime that is dropped without a shutdown waits for its blocking threads.
+        // Cancel the blocking work when this task is dropped: a runtime that is dropped without a shutdown waits for its blocking threads.
         let _stop = self.stop.clone().drop_guard();
         loop {
             let damage = self.damage();
@@ -148,7 +148,10 @@ impl IntegrityMonitor {
         );
         let state = Arc::clone(&self.state);
         if let Err(error) = run_blocking_io(move || state.record_damage()).await {
-            tracing::warn!(%error, "failed to record the damage; after a restart it must be detected again");
+            tracing::warn!(
+                %error,
+                "failed to record the damage; after a restart it must be detected again"
+            );
         }
     }
 

@@ -1,6 +1,6 @@
-//! Repairs damage: the state from a healthy member, the kept snapshot and the log from this node's own state.
+//! Repairs damage: the state from a healthy member, the local snapshot and the log from this node's own state.
 //!
-//! Invariant: without a healthy source nothing is changed, and the node goes on with what it can read.
+//! Invariant: without a healthy source nothing is changed, and the node continues with the data that it can read.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::{IntegrityMonitor, VerifySpeed};
 use crate::{
     disk::state::{
-        StateMachine,
+        AfterClear, StateMachine,
         snapshot::{self, run_blocking_io},
     },
     health::fetch_health,
@@ -30,7 +30,7 @@ const FIRST_RECHECK_ELECTION_TIMEOUTS: u32 = 5;
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(3600);
 
 enum RepairError {
-    /// Nothing was tried.
+    /// No healthy member is available, so nothing was tried.
     NoSource,
     Failed(io::Error),
 }
@@ -38,7 +38,8 @@ enum RepairError {
 impl IntegrityMonitor {
     pub(super) async fn run_repair_loop(self: Arc<Self>) {
         let initial_delay = self.cluster.timing.election_min;
-        let (mut delay, mut last_logged) = (initial_delay, String::new());
+        let mut delay = initial_delay;
+        let mut last_logged = String::new();
         let mut contained = self.contained_damage.subscribe();
         loop {
             let Some(kind) = contained
@@ -46,21 +47,25 @@ impl IntegrityMonitor {
                 .as_ref()
                 .map(|damage| damage.kind)
             else {
-                (delay, last_logged) = (initial_delay, String::new());
-                // Its sender is in `self`.
+                delay = initial_delay;
+                last_logged = String::new();
+                // This cannot fail: the sender is a field of `self`.
                 drop(contained.changed().await);
                 continue;
             };
+
             let repaired = match kind {
                 DamageKind::State | DamageKind::Diverged => self.repair_state(kind).await,
                 DamageKind::Snapshot | DamageKind::Log => {
                     self.repair_locally().await.map_err(RepairError::Failed)
                 }
             };
+
             let (reason, wait) = match repaired {
                 Ok(()) => (String::new(), initial_delay),
                 Err(RepairError::NoSource) => {
-                    let reason = "no other member is reachable, healthy and of a version that can send its state";
+                    let reason = "no other member is reachable, healthy and of a version that can \
+                                  send its state";
                     (reason.to_owned(), self.election_timeouts(1))
                 }
                 Err(RepairError::Failed(error)) => {
@@ -69,11 +74,13 @@ impl IntegrityMonitor {
                     (error.to_string(), delay)
                 }
             };
+
             if !reason.is_empty() && reason != last_logged {
                 tracing::error!("the damage cannot be repaired now; retrying: {reason}");
                 last_logged = reason;
             }
-            // Other damage need not wait.
+
+            // A change of the damage ends the wait early.
             drop(timeout(wait, contained.changed()).await);
         }
     }
@@ -83,23 +90,27 @@ impl IntegrityMonitor {
         if sources.is_empty() {
             return Err(RepairError::NoSource);
         }
-        // If nobody takes over, the cluster has no writes during the repair.
+
+        // Wait for a successor. If no node takes over, the cluster accepts no writes during the repair.
         let transferred = self.wait_until(TRANSFER_ELECTION_TIMEOUTS, "a new leader", || {
             !self.cluster.is_leading()
         });
         drop(transferred.await);
+
         let mut failure = RepairError::NoSource;
         for source in sources {
             // A snapshot from the leader may have repaired it.
             if self.state.damage().is_none() {
                 return Ok(());
             }
+
             let delivered = self.state.delivered_index().await;
             let local_snapshot = self.state.snapshots.newest();
             if local_snapshot.is_some_and(|local_snapshot| local_snapshot.index() >= delivered) {
-                // The replacement must be newer than the kept snapshot. The source may be far enough without this entry.
+                // The replacement must be newer than the local snapshot. A failure is ignored: the source may be far enough without this entry.
                 drop(self.propose_empty([0; 16]).await);
             }
+
             tracing::warn!(
                 node = source,
                 "replacing the state with a copy from another member"
@@ -109,6 +120,7 @@ impl IntegrityMonitor {
             if let Err(error) = machine.tolerating_damage().catch_up().await {
                 self.tasks.fail(format!("applying the log failed: {error}"));
             }
+
             match repaired {
                 Ok(()) => return Ok(()),
                 Err(error) => {
@@ -120,9 +132,10 @@ impl IntegrityMonitor {
         Err(failure)
     }
 
-    /// Members that report an intact state: voters first, and the leader, which has other work, last among them.
+    /// Members that report an intact state: voters first, with the leader last among them because it is busier.
     async fn repair_sources(&self, kind: DamageKind) -> Vec<u64> {
-        let (own_id, leader) = (self.cluster.raft_id, self.cluster.leader());
+        let own_id = self.cluster.raft_id;
+        let leader = self.cluster.leader();
         let mut others: Vec<(bool, bool, u64)> = self.cluster.metrics(|metrics| {
             let membership = &metrics.membership_config;
             let ids = membership
@@ -134,10 +147,12 @@ impl IntegrityMonitor {
                 .collect()
         });
         others.sort_unstable();
+
         let majority = lock(&self.majority_voters).clone();
         if kind == DamageKind::Diverged && others.iter().any(|(.., id)| majority.contains(id)) {
             others.retain(|(.., id)| majority.contains(id));
         }
+
         let intact = others.into_iter().map(async |(.., id)| {
             let health = fetch_health(&self.cluster, id, self.election_timeouts(1)).await?;
             // A version that reports no feature levels cannot send its state on request.
@@ -146,15 +161,15 @@ impl IntegrityMonitor {
         join_all(intact).await.into_iter().flatten().collect()
     }
 
-    /// Replaces the kept snapshot by a new one, and purges a damaged log behind it.
+    /// Replaces the local snapshot by a new one, and purges a damaged log up to it.
     async fn repair_locally(self: &Arc<Self>) -> io::Result<()> {
-        // The new snapshot must be past the old one, and the log must go on in a new segment.
+        // Append an entry: the new snapshot must be past the old one, and the log must continue in a new segment.
         let index = match self.propose_empty([0; 16]).await {
             Ok(applied) => applied.index,
-            // The quorum may need a member that waits for this very repair.
+            // Continue without it if possible: the quorum may depend on a member that is waiting for this repair.
             Err(error) => {
-                let (applied, local_snapshot) =
-                    (self.state.applied(), self.state.snapshots.newest());
+                let applied = self.state.applied();
+                let local_snapshot = self.state.snapshots.newest();
                 if local_snapshot.is_some_and(|local_snapshot| {
                     local_snapshot.damage().is_some() && local_snapshot.index() >= applied
                 }) {
@@ -166,6 +181,7 @@ impl IntegrityMonitor {
         let is_applied = || self.state.applied() >= index;
         self.wait_until(STEP_ELECTION_TIMEOUTS, "an entry to be applied", is_applied)
             .await?;
+
         // State and snapshot share their table files, so the state is probably damaged too.
         let scrubbed = self.scrub_state().await;
         let kind = self.state.damage().map(|damage| damage.kind);
@@ -173,6 +189,7 @@ impl IntegrityMonitor {
             return Ok(());
         }
         scrubbed?;
+
         let state = Arc::clone(&self.state);
         run_blocking_io(move || snapshot::build(&state)).await?;
         let trigger = self.cluster.raft_core.trigger();
@@ -180,6 +197,7 @@ impl IntegrityMonitor {
         if self.cluster.log.damage().is_none() {
             return Ok(());
         }
+
         let covered = || self.cluster.metrics(|metrics| metrics.snapshot);
         let is_covered = || covered().is_some_and(|id| id.index >= index);
         self.wait_until(STEP_ELECTION_TIMEOUTS, "the new snapshot", is_covered)
@@ -209,6 +227,7 @@ impl IntegrityMonitor {
                 continue;
             }
             delay = (delay * 2).min(MAX_RECHECK_DELAY);
+
             let Some(generation) = self.state.damaged_generation() else {
                 continue;
             };
@@ -217,11 +236,12 @@ impl IntegrityMonitor {
             {
                 continue;
             }
+
             tracing::warn!("the damaged state has passed a scrub; check the disk");
             let state = Arc::clone(&self.state);
             match run_blocking_io(move || state.clear_damage(generation)).await {
-                Ok(true) => {}
-                Ok(false) => self.tasks.fail(
+                Ok(AfterClear::Continue) => {}
+                Ok(AfterClear::Restart) => self.tasks.fail(
                     "a read error has interrupted applying the log; restart the node".to_owned(),
                 ),
                 Err(error) => tracing::warn!(%error, "failed to remove the damage record"),

@@ -1,4 +1,4 @@
-//! What verification reports, and the verdict on a set of digests as a pure function.
+//! The results of a verification, and the verdict on a set of digests as a pure function.
 
 use std::collections::BTreeMap;
 
@@ -47,13 +47,13 @@ pub struct MemberVerification {
 pub enum VerifyStatus {
     /// Its checksums are valid, and its digest is that of a majority of voters.
     Healthy,
-    /// Some of its data are unreadable. It repairs itself if an intact copy exists.
+    /// Some of its data is unreadable. It repairs itself if an intact copy exists.
     Damaged,
     /// Its digest differs from that of a majority of voters. It replaces its state.
     Diverged,
     /// Digests differ and none has a majority. Nothing is discarded.
     Undecided,
-    /// Its version cannot verify.
+    /// Its version does not support verification.
     Unsupported,
     /// It was unreachable, did not finish, or could not be compared.
     Incomplete,
@@ -78,7 +78,7 @@ impl VerifyStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct IntegrityStats {
-    /// Scrubs that ran to their end.
+    /// Completed scrubs.
     pub scrubs: u64,
     /// Bytes that scrubs have verified.
     pub scrubbed_bytes: u64,
@@ -86,7 +86,7 @@ pub struct IntegrityStats {
     pub scrub_progress: Option<f64>,
     /// When the last scrub ended, in milliseconds since the Unix epoch; 0: none has.
     pub last_scrub_ms: u64,
-    /// When this node's digest was last compared with a majority's, likewise.
+    /// When this node's digest was last compared with a majority's, in milliseconds since the Unix epoch; 0: never.
     pub last_comparison_ms: u64,
     /// Times the node became damaged.
     pub damage_found: u64,
@@ -100,14 +100,14 @@ pub struct IntegrityStats {
     pub repair_failures: u64,
 }
 
-/// What a set of digests shows.
+/// The result of comparing the members' digests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum DigestVerdict {
-    /// This is the right digest, and these voters have it.
+    /// The digest of a majority, and the voters that have it.
     Majority([u8; 32], Vec<u64>),
-    /// They differ, and nothing shows which is right.
+    /// The digests differ, and none has a majority.
     Undecided,
-    /// They agree, but are too few.
+    /// The digests agree, but too few voters have computed one.
     TooFew,
 }
 
@@ -120,6 +120,7 @@ impl DigestVerdict {
                 voters.extend(member.voter.then_some(member.raft_id));
             }
         }
+
         let voters = members.iter().filter(|member| member.voter).count();
         let differ = groups.len() > 1;
         // A single voter is a majority, but one copy is no evidence against another.
@@ -155,7 +156,8 @@ impl DigestVerdict {
                 "no damage was found, but too few voters computed a digest for a comparison",
             ),
         };
-        (member.status, member.detail) = (status, detail.to_owned());
+        member.status = status;
+        member.detail = detail.to_owned();
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads all of this node's data from the disk: state, kept snapshot and log.
+//! Verifies all of this node's data by reading it from the disk: state, local snapshot and log.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -15,10 +15,9 @@ use crate::{
     types::damage::{Damage, DamageKind, damage_reason},
 };
 
-/// The first periodic run begins between half of this and this after a start: a node may never live for a whole interval, and its
-/// files may have changed while it was stopped.
+/// The first periodic run begins after 50 to 100 % of this delay: a node may never run for a whole interval, and its files may have changed while it was stopped.
 const FIRST_RUN_DELAY: Duration = Duration::from_secs(600);
-/// A longer interval counts as this one, which a clock can still add.
+/// Longer intervals are capped to this, so that adding them to an `Instant` cannot overflow.
 const MAX_INTERVAL: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// How often and how fast a node verifies its data.
@@ -53,10 +52,10 @@ pub enum VerifySpeed {
     Full,
 }
 
-/// A scrub that ran to its end.
+/// The result of a completed scrub.
 pub(super) struct ScrubReport {
     pub(super) bytes: u64,
-    /// It may be repaired by now.
+    /// The damage that was found. It may have been repaired since.
     pub(super) damage: Option<Damage>,
 }
 
@@ -78,9 +77,10 @@ impl IntegrityMonitor {
         }
     }
 
-    /// Returns when periodic work is due that was `last` done then. Randomized, so that the members do not all begin at once.
+    /// Waits until periodic work is due, given the time of its `last_run`. Randomized, so that the members do not all begin at once.
     pub(super) async fn wait_until_due(&self, last_run: impl Fn() -> Option<Instant>) {
-        let (started_at, mut options) = (Instant::now(), self.options.subscribe());
+        let started_at = Instant::now();
+        let mut options = self.options.subscribe();
         let percent = u32::try_from(random() % 100).unwrap_or(0);
         loop {
             let interval = options.borrow_and_update().interval;
@@ -93,7 +93,7 @@ impl IntegrityMonitor {
             }
             tokio::select! {
                 () = sleep_until(due.unwrap_or(started_at)), if due.is_some() => {}
-                // Its sender is in `self`.
+                // This cannot fail: the sender is a field of `self`.
                 _ = options.changed() => {}
             }
         }
@@ -105,7 +105,8 @@ impl IntegrityMonitor {
         speed: VerifySpeed,
         work: impl FnOnce(&Self, &mut ScrubThrottle<'_>) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let (this, task_token) = (Arc::clone(self), self.tasks.tracker.token());
+        let this = Arc::clone(self);
+        let task_token = self.tasks.tracker.token();
         run_blocking_io(move || {
             let _running = task_token;
             let is_cancelled = || this.stop.is_cancelled();
@@ -124,18 +125,21 @@ impl IntegrityMonitor {
         }
     }
 
-    /// Marks what it finds damaged. Blocks.
+    /// Scrubs state, snapshot and log, and marks those that are damaged. Blocks.
     ///
     /// # Errors
-    /// When something could not be read for another reason than damage, and no damage was found elsewhere.
+    /// When a read fails for a reason other than damage, and no damage was found elsewhere.
     pub(super) fn scrub(&self, throttle: &mut ScrubThrottle<'_>) -> io::Result<ScrubReport> {
-        let (state, log) = (&self.state, &self.cluster.log);
+        let state = &self.state;
+        let log = &self.cluster.log;
         let snapshot_bytes = state
             .snapshots
             .newest()
             .map_or(0, |snapshot| snapshot.size_bytes());
         let total = state.database_size().files + snapshot_bytes + log.size_bytes();
-        let (mut bytes, mut reported_bytes) = (0, 0);
+
+        let mut bytes = 0;
+        let mut reported_bytes = 0;
         let mut on_read = |read: usize| {
             bytes += read as u64;
             if throttle.consume(read)? {
@@ -146,6 +150,7 @@ impl IntegrityMonitor {
             }
             Ok(())
         };
+
         lock(&self.stats).scrub_progress = Some(0.0);
         let live = self
             .check_free_space()
@@ -157,10 +162,12 @@ impl IntegrityMonitor {
             (DamageKind::Snapshot, snapshot),
             (DamageKind::Log, log.scrub(&mut on_read)),
         ];
+
         let new_damage = results.iter().find_map(|(kind, result)| {
             damage_reason(result.as_ref().err()?).map(|reason| Damage::new(*kind, reason))
         });
         let damage = self.damage().or(new_damage);
+
         let mut stats = lock(&self.stats);
         stats.scrub_progress = None;
         stats.scrubbed_bytes += bytes - reported_bytes;
@@ -172,7 +179,7 @@ impl IntegrityMonitor {
         Ok(ScrubReport { bytes, damage })
     }
 
-    /// A scrub of the state begins with a flush, and one that finds the disk full stops the state.
+    /// Fails if the disk is nearly full: a scrub of the state begins with a flush, and a flush that finds the disk full stops the state.
     pub(super) fn check_free_space(&self) -> io::Result<()> {
         if self.vitals.free_space() == FreeSpace::Sufficient {
             return Ok(());

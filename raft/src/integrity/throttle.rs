@@ -12,7 +12,7 @@ const ROW_COST_BYTES: u64 = 64;
 /// Longest sleep without a check of cancellation.
 pub(super) const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// See the module's description.
+/// Limits the read rate of one scrub or digest, and checks for its cancellation.
 pub(super) struct ScrubThrottle<'a> {
     /// 0: unlimited.
     bytes_per_second: u64,
@@ -31,7 +31,7 @@ impl<'a> ScrubThrottle<'a> {
         }
     }
 
-    /// Accounts for one row or record, and returns whether it has ended a slice. Time in which nothing was read earns no burst.
+    /// Accounts for one row or record, and sleeps at the end of a slice. Returns whether it has ended a slice. Idle time earns no burst.
     pub(super) fn consume(&mut self, bytes: usize) -> io::Result<bool> {
         self.slice_bytes += bytes as u64 + ROW_COST_BYTES;
         if self.slice_bytes < SLICE_BYTES {
@@ -43,7 +43,8 @@ impl<'a> ScrubThrottle<'a> {
             self.check_not_cancelled()?;
             let remaining = slice_duration.saturating_sub(self.slice_started_at.elapsed());
             if remaining.is_zero() {
-                (self.slice_started_at, self.slice_bytes) = (Instant::now(), 0);
+                self.slice_started_at = Instant::now();
+                self.slice_bytes = 0;
                 return Ok(true);
             }
             std::thread::sleep(remaining.min(CANCEL_POLL_INTERVAL));

@@ -1,11 +1,10 @@
 //! Autopilot's state between polls, and the status that it reports.
 //!
-//! In: openraft's metrics on the leader, the operator's settings. Out: the [`AutopilotView`] decisions are made on; the health of
-//! every member for `autopilot/state`.
+//! In: openraft's metrics on the leader, the operator's settings. Out: the [`AutopilotView`] that decisions are based on; the health of every member for `autopilot/state`.
 //!
 //! Invariants
-//! - Nothing remembered outlives this node's leadership, except that an operator chose it as the leader.
-//! - What is known of a member starts anew with each election: openraft's answers exist on the leader only.
+//! - No tracked state outlives this node's leadership, except that an operator chose it as the leader.
+//! - Tracking of each member restarts with each election: openraft's replication metrics exist only on the leader.
 
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
@@ -19,35 +18,35 @@ use crate::{
     types::{LogId, OpenraftMetrics, PeerInfo, age},
 };
 
-/// Pause between leadership transfers that autopilot makes by itself.
+/// Pause between leadership transfers that autopilot initiates.
 const TRANSFER_COOLDOWN: Duration = Duration::from_secs(60);
-/// Pause after one that did not work out.
+/// Pause after a failed transfer.
 const FAILED_TRANSFER_COOLDOWN: Duration = Duration::from_secs(10);
-/// How long a leader that an operator named stays although a newer version is there.
+/// How long a leader that an operator chose stays in office although a node with a newer version is available.
 pub(crate) const OPERATOR_CHOICE_TTL: Duration = Duration::from_secs(3600);
 
-/// How one member is doing, as the leader sees it.
+/// The health of one member, as the leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerHealth {
     /// Its Raft id.
     pub raft_id: u64,
-    /// What is on record about it.
+    /// Its record in the membership.
     pub info: PeerInfo,
     /// Whether its vote counts.
     pub voter: bool,
     /// Whether it is the leader.
     pub leader: bool,
-    /// Whether it answers.
+    /// Whether it has responded within the operator's last-contact threshold.
     pub alive: bool,
-    /// Whether it answers and keeps up, by the operator's thresholds, and reports no damage.
+    /// Whether it responds and keeps up, by the operator's thresholds, and reports no damage.
     pub healthy: bool,
-    /// How long ago it answered; for one that was never heard of, since it is a member or this node leads. Zero for the leader.
+    /// Time since its last response. If it has never responded, the time since it became a member or this node became the leader. Zero for the leader.
     pub last_contact: Duration,
-    /// Term of the last entry known to be on it.
+    /// Term of the last entry known to be replicated to it.
     pub last_term: u64,
     /// Index of that entry.
     pub last_index: u64,
-    /// How long it has been as healthy, or as unhealthy, as it is.
+    /// Time since `healthy` last changed.
     pub stable_for: Duration,
 }
 
@@ -58,7 +57,7 @@ pub struct AutopilotStatus {
     pub servers: Vec<ServerHealth>,
     /// Healthy voters that may fail before the cluster stops.
     pub failure_tolerance: usize,
-    /// Where a change of version stands.
+    /// The progress of an upgrade to another version.
     pub upgrade: AutopilotUpgradeStatus,
 }
 
@@ -68,10 +67,17 @@ struct HealthSince {
     since: Instant,
 }
 
+/// The term in which this node leads, and since when.
+#[derive(Clone, Copy, Debug)]
+struct Leadership {
+    term: u64,
+    since: Instant,
+}
+
 #[derive(Debug, Default)]
 struct AutopilotTrackerState {
-    /// The term this node leads in, and since when.
-    leadership: Option<(u64, Instant)>,
+    /// `None` while this node does not lead.
+    leadership: Option<Leadership>,
     health: BTreeMap<u64, HealthSince>,
     damaged_members: Vec<u64>,
     no_transfer_before: Option<Instant>,
@@ -79,27 +85,27 @@ struct AutopilotTrackerState {
     settings: Option<RaftAutopilotSettings>,
 }
 
-/// Autopilot's memory; shared by everything that looks at the cluster.
+/// Autopilot's state between polls, shared by all tasks that observe the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct AutopilotTracker(Mutex<AutopilotTrackerState>);
 
 impl AutopilotTracker {
-    /// What the operator wants, as of now.
+    /// Sets the operator's current settings.
     pub(crate) fn set_settings(&self, settings: RaftAutopilotSettings) {
         lock(&self.0).settings = Some(settings);
     }
 
-    /// The members that report damaged storage.
+    /// Sets the members that report damaged storage.
     pub(crate) fn set_damaged(&self, members: Vec<u64>) {
         lock(&self.0).damaged_members = members;
     }
 
-    /// An operator named this node as the leader.
+    /// Records that an operator chose this node as the leader.
     pub(crate) fn mark_chosen_by_operator(&self) {
         lock(&self.0).operator_choice_until = Some(Instant::now() + OPERATOR_CHOICE_TTL);
     }
 
-    /// Notes that leadership is being offered by autopilot, or was in vain.
+    /// Starts the cooldown for a leadership transfer that autopilot is beginning (`succeeded`), or that has failed.
     pub(crate) fn record_transfer(&self, succeeded: bool) {
         let cooldown = if succeeded {
             TRANSFER_COOLDOWN
@@ -109,7 +115,7 @@ impl AutopilotTracker {
         lock(&self.0).no_transfer_before = Some(Instant::now() + cooldown);
     }
 
-    /// The cluster now; `None` on a node that does not lead.
+    /// The current view of the cluster; `None` on a node that does not lead.
     pub(crate) fn view(
         &self,
         metrics: &OpenraftMetrics,
@@ -121,16 +127,18 @@ impl AutopilotTracker {
             state.health.clear();
             return None;
         }
+
         let now = Instant::now();
         let term = metrics.vote.leader_id.term;
         let since = match state.leadership {
-            Some((known_term, since)) if known_term == term => since,
+            Some(leadership) if leadership.term == term => leadership.since,
             Some(_) | None => {
                 state.health.clear();
-                state.leadership = Some((term, now));
+                state.leadership = Some(Leadership { term, since: now });
                 now
             }
         };
+
         let leader_age = now.duration_since(since);
         let mut view = AutopilotView {
             leader: metrics.id,
@@ -141,7 +149,7 @@ impl AutopilotTracker {
             leader_age,
             defaults: RaftAutopilotSettings::default(),
             autopilot: state.settings.clone(),
-            // A leader that has not heard from its nodes yet knows too little.
+            // A new leader waits until it has had time to hear from the other nodes.
             may_transfer: leader_age >= timing.election_max
                 && state.no_transfer_before.is_none_or(|until| now >= until),
             is_chosen_by_operator: state.operator_choice_until.is_some_and(|until| now < until),
@@ -152,7 +160,7 @@ impl AutopilotTracker {
 }
 
 impl AutopilotTrackerState {
-    /// Since when each member is as it is.
+    /// Updates each member's health, and writes into `view` how long it has been unchanged.
     fn update_health(&mut self, view: &mut AutopilotView, now: Instant) {
         let members: Vec<u64> = view.membership.nodes().map(|(id, _)| *id).collect();
         self.health.retain(|id, _| members.contains(id));
@@ -168,6 +176,7 @@ impl AutopilotTrackerState {
                     since: now,
                 };
             }
+
             let progress = view.progress.entry(id).or_default();
             let since = Some(now.duration_since(recorded.since));
             if healthy {
@@ -179,7 +188,7 @@ impl AutopilotTrackerState {
     }
 }
 
-/// By the operator's thresholds. One that was never heard of is not, however short the time.
+/// Whether member `id` meets the operator's thresholds. One that has never responded does not, however new it is.
 fn is_healthy(view: &AutopilotView, id: u64) -> bool {
     if id == view.leader {
         return true;
@@ -211,7 +220,7 @@ fn matched_log_id(metrics: &OpenraftMetrics, id: u64) -> Option<LogId> {
 }
 
 impl AutopilotTracker {
-    /// For people; `None` on a node that does not lead.
+    /// The status to report to operators; `None` on a node that does not lead.
     pub(crate) fn status(
         &self,
         metrics: &OpenraftMetrics,
@@ -222,9 +231,10 @@ impl AutopilotTracker {
         // Two sets while the voters change.
         let configs = view.membership.get_joint_config();
         let state = lock(&self.0);
+
         let server = |(id, info): (&u64, &PeerInfo)| {
             let is_leader = *id == view.leader;
-            let last = if is_leader {
+            let (last_term, last_index) = if is_leader {
                 (metrics.vote.leader_id.term, view.last_log_index)
             } else {
                 matched_log_id(metrics, *id).map_or((0, 0), |id| (id.leader_id.term, id.index))
@@ -238,13 +248,14 @@ impl AutopilotTracker {
                 alive: view.time_since_contact(*id) <= view.settings().last_contact_threshold,
                 healthy: health.is_some_and(|health| health.healthy),
                 last_contact: view.time_since_contact(*id),
-                last_term: last.0,
-                last_index: last.1,
+                last_term,
+                last_index,
                 stable_for: health
                     .map_or(Duration::ZERO, |health| now.duration_since(health.since)),
             }
         };
         let servers: Vec<ServerHealth> = view.membership.nodes().map(server).collect();
+
         let tolerances = configs.iter().map(|voters| {
             let healthy = servers
                 .iter()

@@ -1,12 +1,10 @@
 //! Decides whether this node may campaign, and detects its removal from the cluster.
 //!
-//! In: the membership, room on the disk, how long nothing has come from a leader, what members say when they are asked.
-//! Out: openraft's switch for elections, which only this module sets; the news that this node was removed.
+//! In: the membership, free disk space, the time since the last contact with a leader, the members' responses to probes. Out: openraft's switch for elections, which only this module sets; the notification that this node was removed.
 //!
 //! Invariants
 //! - A node that should not lead waits longer before it campaigns, and then does: a cluster of such nodes has a leader.
-//! - Only a leader with a fresh quorum says that a node was removed, and it must say so for some time without any leader
-//!   being heard in between. One word of a leader that is just being replaced is not enough.
+//! - Only a leader with a fresh quorum reports that a node was removed, and it must do so for some time without the node hearing from any leader in between. A single report from a leader that is just being replaced is not enough.
 
 use std::time::Duration;
 
@@ -19,13 +17,13 @@ use crate::{
     types::Membership,
 };
 
-/// Election time-outs that a node waits if a voter of a newer version could lead; others campaign after one to two.
+/// Election timeouts that a node waits if a voter of a newer version could lead; others campaign after one to two.
 const OUTDATED_ELECTION_TIMEOUTS: u32 = 4;
-/// Election timeouts that a damaged node waits, so that any healthy voter comes first. Not for ever: it may have the longest log.
+/// Election timeouts that a damaged node waits, so that any healthy voter comes first. It does not wait forever, because it may have the longest log.
 const DAMAGED_ELECTION_TIMEOUTS: u32 = 6;
-/// Election time-outs that an ineligible node waits if an eligible voter could lead.
+/// Election timeouts that an ineligible node waits if an eligible voter could lead.
 const INELIGIBLE_ELECTION_TIMEOUTS: u32 = 10;
-/// Election time-outs of silence after which a node asks whether it still belongs.
+/// Election timeouts without leader contact after which a node checks whether it is still a member.
 const MEMBERSHIP_PROBE_ELECTION_TIMEOUTS: u32 = 2;
 
 /// How long this node must have heard from no leader before it may campaign.
@@ -54,7 +52,8 @@ pub(crate) fn base_campaign_delay(
 
 /// [`base_campaign_delay`], prolonged while this node is damaged.
 fn campaign_delay(members: &MembershipManager) -> Duration {
-    let (own_id, timing) = (members.cluster.raft_id, members.cluster.timing);
+    let own_id = members.cluster.raft_id;
+    let timing = members.cluster.timing;
     members.cluster.metrics(|metrics| {
         let membership = metrics.membership_config.membership();
         let delay = base_campaign_delay(membership, own_id, timing);
@@ -74,7 +73,7 @@ fn is_fit_to_campaign(members: &MembershipManager) -> bool {
     members.vitals.health().may_campaign() && !members.cluster.log.awaits_epoch()
 }
 
-/// Runs until cancelled.
+/// Enables and disables elections, and probes for removal, until cancelled.
 pub(crate) async fn run(members: MembershipManager) {
     let mut may_elect = None;
     let mut last_probe = Instant::now();
@@ -86,6 +85,7 @@ pub(crate) async fn run(members: MembershipManager) {
             members.cluster.record_leader_contact();
             continue;
         }
+
         let silence = members.cluster.time_since_leader_contact();
         let may_campaign = silence >= delay && is_fit_to_campaign(&members);
         if Some(may_campaign) != may_elect {
@@ -96,6 +96,7 @@ pub(crate) async fn run(members: MembershipManager) {
                 .elect(may_campaign);
             may_elect = Some(may_campaign);
         }
+
         let election_timeout = members.cluster.timing.election_max;
         if silence >= election_timeout * MEMBERSHIP_PROBE_ELECTION_TIMEOUTS
             && last_probe.elapsed() >= election_timeout
@@ -106,8 +107,7 @@ pub(crate) async fn run(members: MembershipManager) {
     }
 }
 
-/// Asks every member something; a leader that knows this node as removed says so at the handshake, which the dialer takes
-/// note of.
+/// Sends a request to every other member. A leader that knows that this node was removed reports it in the handshake, and the dialer records that.
 async fn probe_membership(members: &MembershipManager) {
     let Some(links) = &members.cluster.links else {
         return;
@@ -121,7 +121,7 @@ async fn probe_membership(members: &MembershipManager) {
         let link = links.control(id);
         async move { link.call(PeerCall::Standing(true), timeout).await }
     });
-    // Answers do not matter: a leader that knows this node will be heard by itself.
+    // The responses do not matter: a leader that knows this node will contact it anyway.
     drop(join_all(probes).await);
 }
 

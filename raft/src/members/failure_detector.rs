@@ -1,16 +1,12 @@
-//! Notices that the leader's process is gone, so that followers need not wait until its lease runs out.
+//! Detects that the leader's process has exited, so that followers need not wait until its lease expires.
 //!
-//! In: connections from the leader that ended. Out: an election as soon as a majority has seen the same.
+//! In: closed connections from the leader. Out: an election as soon as a majority has detected the same.
 //!
-//! When a process dies its kernel closes its connections at once, and refuses new ones on its port. A follower that sees
-//! both ends *its own* lease and asks for a pre-vote. A voter that has not seen it still holds its lease and refuses,
-//! so one follower's broken network elects no new leader. A machine that vanished, and a process that hangs, close nothing:
-//! there the lease runs out as before.
+//! When a process dies, its kernel closes its connections at once, and refuses new ones on its port. A follower that sees both ends *its own* lease and requests a pre-vote. A voter that has not seen it still holds its lease and refuses, so one follower's broken network elects no new leader. A vanished machine or a hung process closes nothing; in those cases the lease expires as usual.
 //!
 //! Invariants
-//! - Only an address that *refuses* the connection counts; silence, a reset or an answer do not.
-//! - Nothing is decided here: this calls an election earlier, by Raft's own rules. Nothing is ever read by a lease, so
-//!   ending one early costs stability at worst, never safety.
+//! - Only an address that *refuses* the connection counts; a timeout, a reset or a response does not.
+//! - Nothing is decided here: this only calls an election earlier, by Raft's own rules. No read relies on a lease, so ending one early costs stability at worst, never safety.
 //!
 //! Source: openraft `Raft::handle_transfer_leader`, which ends the lease of the leader named, and nothing else unless
 //! this node is the target; dissertation §4.2.3 (disruptive servers), §9.6 (pre-vote).
@@ -33,17 +29,17 @@ use crate::{
     types::Vote,
 };
 
-/// Between two attempts to reach the leader: its listener may close a moment after its connections.
+/// Delay between two probes of the leader. Its listener may close a moment after its connections.
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
-/// Between the first candidacies of two nodes, so that they do not meet.
+/// Delay between the first campaigns of two nodes, so that they do not collide.
 const CAMPAIGN_STAGGER: Duration = Duration::from_millis(15);
 
-/// Looks into it when the leader's connections end.
+/// Probes the leader when one of its connections closes.
 pub(crate) struct LeaderFailureDetector {
     members: MembershipManager,
     dialer: Arc<Dialer>,
     tasks: TaskSupervisor,
-    /// One look at a time.
+    /// Ensures that only one probe runs at a time.
     is_probing: AtomicBool,
 }
 
@@ -61,7 +57,7 @@ impl LeaderFailureDetector {
         }
     }
 
-    /// A connection from member `from` ended, for whatever reason.
+    /// Call when a connection from member `from` has closed, for whatever reason.
     pub(crate) fn connection_ended(self: &Arc<Self>, from: u64) {
         let vote = self.members.cluster.metrics(|metrics| metrics.vote);
         if !is_following(&vote, from, self.members.cluster.raft_id)
@@ -85,10 +81,10 @@ impl LeaderFailureDetector {
             "the leader's process has exited; requesting an election"
         );
         let core = &self.members.cluster.raft_core;
-        // Named as its own successor it ends the lease on it here, and does nothing else.
+        // Naming the leader as its own successor ends its lease on this node, and does nothing else.
         let end_lease = TransferLeaderRequest::new(vote, leader, None);
         if core.handle_transfer_leader(end_lease).await.is_err() {
-            // Raft has stopped, which its owner learns elsewhere.
+            // Raft has stopped, which is reported to its owner elsewhere.
             return;
         }
         self.campaign(leader, &vote).await;
@@ -114,7 +110,7 @@ impl LeaderFailureDetector {
         false
     }
 
-    /// Asks for a pre-vote until there is another leader, or openraft's own timer would have done so.
+    /// Requests pre-votes until there is another leader, or openraft's own timer would have done so.
     async fn campaign(&self, old_leader: u64, vote: &Vote) {
         let timing = self.members.cluster.timing;
         let (rank, is_voter) = self.members.cluster.metrics(|metrics| {
@@ -132,10 +128,12 @@ impl LeaderFailureDetector {
                 rank.is_some(),
             )
         });
-        // Who should not lead has ended its lease above, and leaves the rest to the others.
+
+        // A node that should not lead has already ended its lease, and leaves the election to the others.
         if !is_voter || !candidacy::may_campaign_immediately(&self.members) {
             return;
         }
+
         sleep(CAMPAIGN_STAGGER * rank).await;
         let deadline = Instant::now() + timing.election_max;
         // An election that is in progress gets time before the next one is called.
@@ -145,6 +143,7 @@ impl LeaderFailureDetector {
             if current_vote.committed && current_vote != *vote {
                 return;
             }
+
             let in_flight = last_election.is_some_and(|(vote_at_trigger, since)| {
                 vote_at_trigger != *vote
                     && vote_at_trigger == current_vote
@@ -169,7 +168,7 @@ impl LeaderFailureDetector {
     }
 }
 
-/// Whether `vote` says that this node follows `leader`.
+/// Whether `vote` shows that this node follows `leader`.
 fn is_following(vote: &Vote, leader: u64, own_id: u64) -> bool {
     vote.committed && vote.leader_id.node_id == leader && leader != own_id
 }

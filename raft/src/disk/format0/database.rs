@@ -12,14 +12,15 @@ use rocksdb::{DB, DBRecoveryMode, Options};
 use crate::{
     disk::{
         keys::{CF_META, META_FORMAT, be_u64},
-        manifest,
+        manifest::{self, Access},
         rocks::cf,
     },
     types::{LogId, error::OpenError, proto::LogIdProto},
 };
 
-/// Size of a block in a write-ahead log, and of a record's header: `crc u32 | length u16 LE | kind u8`.
+/// Size of a block in a write-ahead log.
 const WAL_BLOCK_BYTES: usize = 32 << 10;
+/// Size of a write-ahead log record's header: `crc u32 | length u16 LE | kind u8`.
 const WAL_HEADER_BYTES: usize = 7;
 
 /// An error for data that fails a check.
@@ -27,7 +28,7 @@ pub(super) fn invalid_data(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.into())
 }
 
-/// The cause of `error`, without the advice that is meant for a starting node.
+/// Converts `error`, dropping the advice that is meant for a starting node.
 pub(super) fn to_io_error(error: OpenError) -> io::Error {
     if let OpenError::Damaged { path, why: reason } = &error {
         return invalid_data(format!("{}: {reason}", path.display()));
@@ -35,32 +36,36 @@ pub(super) fn to_io_error(error: OpenError) -> io::Error {
     io::Error::other(error)
 }
 
-/// Opens the database at `path`, which may have the column families `known`. Its write-ahead log is replayed in memory.
+/// Opens the database at `path` read-only. Its write-ahead log is replayed in memory. A column family that is not in `known_families` is an error.
 pub(super) fn open(path: &Path, known_families: &[&str]) -> io::Result<DB> {
-    manifest::check(path, false).map_err(to_io_error)?;
+    manifest::check(path, Access::ReadOnly).map_err(to_io_error)?;
+
     let mut options = Options::default();
     options.set_paranoid_checks(true);
     options.set_max_open_files(512);
     options.set_atomic_flush(true);
-    // The default mode silently drops everything behind a damaged record.
+    // The default mode silently drops everything after a damaged record.
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     options.set_track_and_verify_wals_in_manifest(true);
+
     let families = DB::list_cf(&options, path).map_err(io::Error::other)?;
     let is_unknown =
         |name: &&String| *name != "default" && !known_families.contains(&name.as_str());
     if let Some(name) = families.iter().find(is_unknown) {
         return Err(invalid_data(format!("column family `{name}` is unknown")));
     }
+
     for entry in fs::read_dir(path)? {
         let file = entry?.path();
         if file.extension().is_some_and(|extension| extension == "log") {
             check_record_kinds(&file)?;
         }
     }
+
     DB::open_cf_for_read_only(&options, path, families, false).map_err(io::Error::other)
 }
 
-/// Refuses a write-ahead log with a record of a recycled log: none was ever written, and RocksDB would read it in an endless loop.
+/// Rejects a write-ahead log that contains a record type of a recycled log: none was ever written, and RocksDB would read it in an endless loop.
 fn check_record_kinds(path: &Path) -> io::Result<()> {
     let (file, mut block) = (File::open(path)?, Vec::with_capacity(WAL_BLOCK_BYTES));
     while (&file)
@@ -86,7 +91,7 @@ fn check_record_kinds(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The row `key` of `meta`, parsed by `parse`.
+/// Reads the row `key` of `meta` and parses it with `parse`.
 pub(super) fn read_meta<T>(
     db: &DB,
     key: &[u8],
@@ -97,17 +102,17 @@ pub(super) fn read_meta<T>(
     row.map(|row| parse(&row).ok_or_else(malformed)).transpose()
 }
 
-/// A counter in `meta`; 0 if it is absent.
+/// Reads a counter from `meta`; 0 if it is absent.
 pub(super) fn read_counter(db: &DB, key: &[u8]) -> io::Result<u64> {
     Ok(read_meta(db, key, be_u64)?.unwrap_or(0))
 }
 
-/// A log id in `meta`.
+/// Reads a log id from `meta`.
 pub(super) fn read_log_id(db: &DB, key: &[u8]) -> io::Result<Option<LogId>> {
     read_meta(db, key, |row| LogIdProto::decode(row).ok().map(LogId::from))
 }
 
-/// Checks that the row `layout u32 BE | cluster id 16 | raft id u64 BE` has one of `layouts`, and then begins with `owner`.
+/// Checks the format row, `layout u32 BE | cluster id 16 | raft id u64 BE`: its layout must be one of `layouts`, and the rest must begin with `owner`.
 pub(super) fn check_owner(db: &DB, layouts: &[u32], owner: &[u8]) -> io::Result<()> {
     let parse = |row: &[u8]| {
         let (layout, rest) = row.split_first_chunk()?;

@@ -27,7 +27,7 @@ use crate::{
     types::{LogId, Membership, RaftEntry, log_id},
 };
 
-/// Layouts of the state: 2 once requests are remembered by time.
+/// Supported layouts of the state. It is 2 once idempotency records expire by time.
 const STATE_LAYOUTS: [u32; 2] = [1, 2];
 
 /// An open, checked directory.
@@ -64,12 +64,14 @@ impl Format0Directory {
         let identity = RaftIdentity::load(path).map_err(io::Error::other)?;
         let identity = identity.ok_or_else(|| invalid_data("node.json is missing"))?;
         let owner = [&identity.cluster_id[..], &identity.raft_id.to_be_bytes()].concat();
+
         let state_dir = path.join(STATE_DIR);
         let generation = current_generation(&state_dir).map_err(to_io_error)?;
         let live_dir = generation_dir(&state_dir, generation.unwrap_or(FIRST_GENERATION));
         let (mut state, mut position) = open_state(&live_dir, &owner)?;
         let mut installed = database::read_log_id(&state, META_INSTALLED)?;
-        // A crash has interrupted the installation of a snapshot from the leader.
+
+        // A snapshot that is ahead of the state means that a crash interrupted its installation.
         if let Some((snapshot_log_id, snapshot)) = newest_snapshot(path)?
             && Some(snapshot_log_id) > position.applied
         {
@@ -80,6 +82,7 @@ impl Format0Directory {
             }
             installed = Some(snapshot_log_id);
         }
+
         let applied = position.applied;
         let from = applied.map_or(0, |id| id.index);
         let log = log::read(&path.join(LOG_DIR), &owner, from)?;
@@ -99,7 +102,7 @@ impl Format0Directory {
         last.or(self.position.applied)
     }
 
-    /// The newest membership, committed or not: the one that an election goes by.
+    /// The newest membership, committed or not: the one that an election uses.
     pub(super) fn membership(&self) -> &Membership {
         let mut entries = self.tail.iter().rev();
         let logged = entries.find_map(|entry| match &entry.payload {
@@ -136,7 +139,7 @@ pub(crate) fn newest_snapshot(dir: &Path) -> io::Result<Option<(LogId, PathBuf)>
     Ok(newest)
 }
 
-/// The entries behind `applied`, if log and state agree. `log` was read from the index of `applied` on.
+/// Returns the entries after `applied`, or an error if log and state disagree. `log` must have been read starting at the index of `applied`.
 fn unapplied_entries(
     log: Format0Log,
     applied: Option<LogId>,
@@ -154,6 +157,7 @@ fn unapplied_entries(
     if purged == applied {
         return Ok(entries);
     }
+
     match entries.first() {
         Some(first) if Some(first.log_id) == applied => Ok(entries.split_off(1)),
         // The log is purged only after the installation.

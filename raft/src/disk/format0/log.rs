@@ -24,7 +24,7 @@ const CF_LOG: &str = "log";
 const RECORD_VERSION: u8 = 1;
 const WITNESS_MAGIC: &[u8] = b"SRDURBL1";
 
-/// The end of a log.
+/// The final entries of a log, and its purge point.
 pub(super) struct Format0Log {
     /// The last entry that a snapshot has replaced.
     pub(super) purged: Option<LogId>,
@@ -32,7 +32,7 @@ pub(super) struct Format0Log {
     pub(super) entries: Vec<RaftEntry>,
 }
 
-/// Reads and checks the log of `owner` in `path`, from index `from` on as far as it is not purged.
+/// Reads and checks the log of `owner` in `path`, starting at index `from` or at the first unpurged entry, whichever is later.
 pub(super) fn read(path: &Path, owner: &[u8], from: u64) -> io::Result<Format0Log> {
     if let Some(reason) = read_optional(&path.join(ROLLED_BACK_FILE))? {
         return Err(invalid_data(String::from_utf8_lossy(&reason)));
@@ -104,8 +104,7 @@ fn check_witness(path: &Path, batches: u64) -> io::Result<()> {
     }
 }
 
-/// Row `trailer` begins with four `u64 BE`: number of its batch, index behind the last entry, first index, truncations. The earliest
-/// builds wrote none.
+/// Compares the log with its `trailer` row, which begins with four `u64 BE`: batch number, index after the last entry, first index, number of truncations. The earliest builds wrote no trailer.
 fn check_trailer(db: &DB, batches: u64, first: u64) -> io::Result<()> {
     let Some([number, next, trailer_first, truncations]) = read_meta(db, b"trailer", parse_u64s)?
     else {
@@ -114,9 +113,11 @@ fn check_trailer(db: &DB, batches: u64, first: u64) -> io::Result<()> {
     if number < batches {
         return Ok(());
     }
+
     let last = db.iterator_cf(cf(db, CF_LOG)?, IteratorMode::End).next();
     let last = last.transpose().map_err(io::Error::other)?;
     let end = last.and_then(|(key, _)| be_u64(&key)?.checked_add(1));
+
     for (field, actual, expected) in [
         ("number of batches", batches, number),
         ("next index", end.unwrap_or(0).max(first), next),
@@ -136,7 +137,7 @@ fn check_trailer(db: &DB, batches: u64, first: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Row `truncated`, `from u64 BE | up to u64 BE`, says which truncations have a row `truncation<number u64 BE>`.
+/// Checks that no truncation was lost. The row `truncated`, `from u64 BE | up to u64 BE`, gives the range of truncations that must have a row `truncation<number u64 BE>`.
 fn check_truncations(db: &DB) -> io::Result<()> {
     let count = read_counter(db, b"truncations")?;
     let range = read_meta(db, b"truncated", parse_u64s)?;
@@ -154,7 +155,7 @@ fn check_truncations(db: &DB) -> io::Result<()> {
     Ok(())
 }
 
-/// The `N` numbers (`u64 BE`) that `row` begins with.
+/// Parses the first `N` numbers (`u64 BE`) of `row`.
 fn parse_u64s<const N: usize>(row: &[u8]) -> Option<[u64; N]> {
     let (chunks, _) = row.as_chunks::<8>();
     Some(chunks.first_chunk::<N>()?.map(u64::from_be_bytes))

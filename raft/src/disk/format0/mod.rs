@@ -44,7 +44,7 @@ pub enum Format0DirectoryError {
     Unreadable(PathBuf, #[source] io::Error),
 }
 
-/// Refuses a data directory of format 0. Changes nothing on disk.
+/// Rejects a data directory of format 0. Changes nothing on disk.
 ///
 /// # Errors
 /// `Format0`, whose text names the command that converts it.
@@ -57,7 +57,7 @@ pub fn reject_if_format0(dir: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// The format numbers on disk do not tell formats 0 and 1 apart; RocksDB's files in the log directory do.
+/// Formats 0 and 1 have the same format numbers on disk, so format 0 is recognized by RocksDB's files in the log directory.
 fn is_format0(dir: &Path) -> bool {
     dir.join(LOG_DIR).join("CURRENT").exists()
 }
@@ -73,12 +73,14 @@ impl Format0Cluster {
     /// Opens and checks all `dirs`, and replays the newest log among them in memory. Blocks.
     ///
     /// # Errors
-    /// See [`Error`].
+    /// See [`Format0DirectoryError`].
     pub fn open(dirs: &[PathBuf]) -> Result<Self, Format0DirectoryError> {
         let (first, rest) = dirs
             .split_first()
             .ok_or(Format0DirectoryError::NoDirectory)?;
-        let (mut newest, mut others) = (Format0Directory::open(first)?, Vec::new());
+
+        let mut newest = Format0Directory::open(first)?;
+        let mut others = Vec::new();
         for dir in rest {
             let mut other = Format0Directory::open(dir)?;
             if other.identity.cluster_id != newest.identity.cluster_id {
@@ -92,6 +94,7 @@ impl Format0Cluster {
             }
             others.push(other);
         }
+
         let replayed = replay::replay(&newest)
             .map_err(|source| Format0DirectoryError::Unreadable(newest.path.clone(), source))?;
         Ok(Self {
@@ -107,7 +110,7 @@ impl Format0Cluster {
         (&self.newest.path, &self.newest.identity)
     }
 
-    /// Number of puts ever applied, by which the use of the barrier key is counted.
+    /// Number of puts ever applied, which measures the use of the barrier key.
     #[must_use]
     pub fn puts(&self) -> u64 {
         self.replayed.puts
@@ -120,8 +123,7 @@ impl Format0Cluster {
         nodes.map(|(_, info)| info.name.clone()).collect()
     }
 
-    /// `None` if the directories are those of a quorum. Otherwise acknowledged writes may be missing, and this gives the names of the
-    /// voters whose directories were not opened.
+    /// Returns `None` if the opened directories form a quorum. Otherwise acknowledged writes may be missing, and this returns the names of the voters whose directories were not opened.
     #[must_use]
     pub fn missing_voters(&self) -> Option<Vec<String>> {
         let directories = self.others.iter().chain([&self.newest]);
@@ -141,7 +143,7 @@ impl Format0Cluster {
     /// Calls `visit` with key, log index of the last write and value of every row, in key order. Blocks.
     ///
     /// # Errors
-    /// Those of `visit`, and a damaged state.
+    /// Errors from `visit`, or a damaged state.
     pub fn for_each_row(
         &self,
         visit: impl FnMut(&[u8], u64, &[u8]) -> io::Result<()>,

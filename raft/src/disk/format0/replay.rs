@@ -1,7 +1,6 @@
 //! Applies the end of a log of format 0 to its state, in memory.
 //!
-//! Operations mean the same as in format 1, so today's apply carries them out. Which requests count as repeated is decided here:
-//! format 0 forgot a request by distance in the log, and after a *window* command also by time.
+//! Operations mean the same as in format 1, so the current apply code executes them. Only deduplication is decided here: in format 0 a request id expired by distance in the log, and after a *window* command also by time.
 //!
 //! Memory grows with the entries that the state had not flushed, not with the state.
 
@@ -37,13 +36,14 @@ use crate::{
 
 /// Format number of the window command, which has no operations.
 const WINDOW_COMMAND: u32 = 2;
-/// Entries for which a request is remembered before the window command.
+/// Idempotency window in log entries, before the window command.
 const PRE_WINDOW_ENTRIES: u64 = 65_536;
-/// Entries and milliseconds for which it is remembered after that command.
+/// Idempotency window in log entries, after the window command.
 const WINDOW_ENTRIES: u64 = 900_000;
+/// Idempotency window in milliseconds, after the window command.
 const WINDOW_MS: u64 = 10 * 60 * 1000;
 
-/// The fields of a command that today's decoder rejects or reads differently.
+/// The fields of a command that the current decoder rejects or reads differently.
 #[derive(Clone, PartialEq, Message)]
 struct Format0CommandHeader {
     #[prost(uint32, tag = "1")]
@@ -52,14 +52,18 @@ struct Format0CommandHeader {
     proposed_at_ms: u64,
 }
 
-/// When a request was applied: log index, and the cluster's clock if the window command had come.
+/// When a request was applied.
 #[derive(Clone, Copy)]
-struct RequestAppliedAt(u64, Option<u64>);
+struct RequestAppliedAt {
+    index: u64,
+    /// The cluster's clock; `None` before the window command.
+    clock_ms: Option<u64>,
+}
 
 impl RequestAppliedAt {
     fn is_in_idempotency_window(self, index: u64, clock_ms: u64) -> bool {
-        let distance = index.saturating_sub(self.0);
-        match self.1 {
+        let distance = index.saturating_sub(self.index);
+        match self.clock_ms {
             None => distance < PRE_WINDOW_ENTRIES,
             Some(applied_at_ms) => {
                 distance < WINDOW_ENTRIES && clock_ms.saturating_sub(applied_at_ms) <= WINDOW_MS
@@ -68,20 +72,21 @@ impl RequestAppliedAt {
     }
 }
 
-/// What the end of the log changes in the state.
+/// The changes that the unapplied log entries make to the state.
 pub(crate) struct ReplayedChanges {
-    /// The column family that is live at the end.
+    /// The column family that is live after the replay.
     family: &'static str,
-    /// None of the family's stored rows is left.
+    /// The family was cleared, so its rows on disk are ignored.
     cleared: bool,
-    /// `None`: deleted.
+    /// `mod_index` and value of each changed key; `None`: deleted.
     rows: BTreeMap<Bytes, Option<(u64, Bytes)>>,
     pub(crate) puts: u64,
 }
 
-/// Applies every entry that the directory's state has not.
+/// Applies every entry that the directory's state has not applied yet.
 pub(super) fn replay(directory: &Format0Directory) -> io::Result<ReplayedChanges> {
-    let (state, mut commands) = (&directory.state, Vec::new());
+    let state = &directory.state;
+    let mut commands = Vec::new();
     for entry in &directory.tail {
         if let EntryPayload::Normal(encoded) = &entry.payload {
             let index = entry.log_id.index;
@@ -89,30 +94,36 @@ pub(super) fn replay(directory: &Format0Directory) -> io::Result<ReplayedChanges
             commands.push((index, decode_command(encoded).map_err(entry_error)?));
         }
     }
+
     let ids = commands.iter().map(|(_, (_, command))| command.request_id);
     let mut requests = applied_requests(directory, ids)?;
     let mut has_window = read_meta(state, b"window", |_| Some(()))?.is_some();
     let mut clock_ms = read_counter(state, b"clock")?;
+
     let mut changes = BatchChanges::default();
     for (index, (header, mut command)) in commands {
         has_window |= header.format == WINDOW_COMMAND;
         if has_window {
             clock_ms = clock_ms.max(header.proposed_at_ms);
         }
+
         let id = std::mem::take(&mut command.request_id);
         let applied_at = requests.get(&id).copied().flatten();
         if applied_at.is_some_and(|applied_at| applied_at.is_in_idempotency_window(index, clock_ms))
         {
             continue;
         }
+
         let applied = changes.apply(directory, index, command)?;
         if id != [0; 16] && applied.outcome != ApplyOutcome::Superseded {
-            requests.insert(
-                id,
-                Some(RequestAppliedAt(index, has_window.then_some(clock_ms))),
-            );
+            let applied_at = RequestAppliedAt {
+                index,
+                clock_ms: has_window.then_some(clock_ms),
+            };
+            requests.insert(id, Some(applied_at));
         }
     }
+
     Ok(ReplayedChanges::new(&directory.position, changes))
 }
 
@@ -129,20 +140,23 @@ fn decode_command(encoded: &EncodedCommand) -> Result<(Format0CommandHeader, Com
     Ok((header, command))
 }
 
-/// When the state has last applied each of `ids`. Its rows map `i<index u64 BE>` to `request id 16 [| outcome 5 [| clock u64 BE]]`.
+/// Finds when the state last applied each of `ids`. Its rows map `i<index u64 BE>` to `request id 16 [| outcome 5 [| clock u64 BE]]`.
 fn applied_requests(
     directory: &Format0Directory,
     ids: impl Iterator<Item = [u8; 16]>,
 ) -> io::Result<HashMap<[u8; 16], Option<RequestAppliedAt>>> {
     let mut requests: HashMap<_, _> = ids.map(|id| (id, None)).collect();
     let applied = directory.position.applied.map_or(0, |id| id.index);
-    let (state, start) = (&directory.state, keys::request_key(0));
+
+    let state = &directory.state;
+    let start = keys::request_key(0);
     let from = IteratorMode::From(&start, Direction::Forward);
     for row in state.iterator_cf(cf(state, CF_META)?, from) {
         let (key, value) = row.map_err(io::Error::other)?;
         let Some(index) = keys::request_index(&key).filter(|index| *index <= applied) else {
             break;
         };
+
         let (id, clock_ms) = match value.split_first_chunk::<16>() {
             Some((id, rest)) if matches!(rest.len(), 0 | 5 | 13) => {
                 (id, rest.get(5..).and_then(be_u64))
@@ -153,8 +167,9 @@ fn applied_requests(
                 )));
             }
         };
+
         if let Some(applied_at) = requests.get_mut(id) {
-            *applied_at = Some(RequestAppliedAt(index, clock_ms));
+            *applied_at = Some(RequestAppliedAt { index, clock_ms });
         }
     }
     Ok(requests)
@@ -182,7 +197,7 @@ impl ApplyView for Format0Directory {
 }
 
 impl ReplayedChanges {
-    /// `changes` on top of a state that stands at `base`.
+    /// Collects the effect of `changes` on a state whose position is `base`.
     pub(crate) fn new(base: &StatePosition, changes: BatchChanges) -> Self {
         let mut restores = base.last_restore.0;
         for change in &changes.list {
@@ -194,10 +209,13 @@ impl ReplayedChanges {
                 restores = *new_restores;
             }
         }
+
         let puts = base.put_count.saturating_add(changes.puts);
         let puts = puts.max(changes.min_put_count);
-        let (live, mut cleared, mut rows) =
-            (keys::live_family_after(restores), false, BTreeMap::new());
+
+        let live = keys::live_family_after(restores);
+        let mut cleared = false;
+        let mut rows = BTreeMap::new();
         for change in changes.list {
             match change {
                 StateChange::Put {
@@ -219,6 +237,7 @@ impl ReplayedChanges {
                 | StateChange::RecordIdempotency { .. } => {}
             }
         }
+
         Self {
             family: live,
             cleared,

@@ -22,8 +22,7 @@ impl LogStore {
         voted_epoch != Epoch::from_term(summary.last.map_or(0, |id| id.leader_id.term))
     }
 
-    /// Whether the log ends before entry `id`, or has another one at its index. If that index is purged, an entry of another recovered
-    /// epoch counts as lacking: it may be a fork's.
+    /// Whether the log ends before entry `id`, or has a different entry at its index. If that index is purged, an entry of another recovered epoch counts as missing, because it may belong to a fork.
     pub(crate) async fn lacks_entry(&self, id: LogId) -> io::Result<bool> {
         let entries = self.read(id.index, id.index.saturating_add(1), 0).await?;
         if let Some(entry) = entries.first() {
@@ -36,7 +35,7 @@ impl LogStore {
         }))
     }
 
-    /// The last entry that is recorded as committed. It may lag.
+    /// The last entry that is recorded as committed. It may lag behind the actual commit index.
     pub(crate) fn committed(&self) -> Option<LogId> {
         lock(&self.0.writer).summary.committed
     }

@@ -1,4 +1,4 @@
-//! Tells a member's log from a new one, so that a node that has lost its log never votes under its old Raft id.
+//! Distinguishes a member's log from a new one, so that a node that has lost its log never votes under its old Raft id.
 //!
 //! Invariants
 //! - A joiner's log is created, with a vote in term 0, before its identity is saved. The first node votes before it has seal data.
@@ -20,13 +20,13 @@ use crate::{
 pub(crate) fn missing_log_error(path: &Path) -> OpenError {
     OpenError::Damaged {
         path: path.to_owned(),
-        why: "the Raft log is missing, and with it this node's vote and the entries that it has acknowledged; if it is on a volume \
-              that is not mounted, mount that and start again"
+        why: "the Raft log is missing, and with it this node's vote and the entries that it has \
+              acknowledged; if it is on a volume that is not mounted, mount that and start again"
             .to_owned(),
     }
 }
 
-/// Whether the directory `path` has any file of a log.
+/// Whether the directory `path` contains any segment file.
 pub(crate) fn has_segments(path: &Path) -> bool {
     let mut files = fs::read_dir(path).into_iter().flatten().flatten();
     files.any(|file| file.file_name().to_str().and_then(segment_number).is_some())
@@ -51,6 +51,7 @@ pub fn create_log(dir: &Path, identity: &RaftIdentity) -> Result<(), OpenError> 
     fs::create_dir_all(&path).map_err(io_error)?;
     let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
     synced.map_err(io_error)?;
+
     let log = LogStore::open(&path, identity)?;
     let first_vote = Vote::new(0, identity.raft_id);
     let queued = log.update_summary(None, |summary| {
@@ -87,7 +88,7 @@ pub fn remove_unused_log(dir: &Path) -> Result<bool, OpenError> {
     Ok(true)
 }
 
-/// Keeps the directory, which may be a mount point. The witness goes first: without the segment it would report lost writes.
+/// Removes the log's files but keeps the directory, which may be a mount point. The witness is removed first: without the segment it would report lost writes.
 fn remove_files(path: &Path) -> io::Result<()> {
     let mut files = Vec::new();
     for entry in fs::read_dir(path)? {

@@ -1,16 +1,13 @@
 //! Writes and syncs the log: group commit without a timer, on the only thread that waits for the disk.
 //!
-//! In: changes with running numbers, and callbacks that wait for them. Out: all changes that have come, written as one record,
-//! one sync, then the callbacks; what arrives meanwhile waits for the next round.
+//! In: numbered changes, and callbacks that wait for them. Out: all queued changes written as one record, one sync, then the callbacks. Changes that arrive meanwhile wait for the next round.
 //!
 //! Invariants
-//! - Changes are written in the order of their numbers, and a crash leaves all up to some number and none behind it.
-//! - Nothing is written before the record before it is synced. So a power failure can tear the last record only, and another one
-//!   behind a damaged record is proof that this one was synced (`recover.rs`).
+//! - Changes are written in the order of their numbers, and a crash preserves all up to some number and none after it.
+//! - A record is written only after the previous one is synced. So a power failure can tear only the last record, and a record after a damaged one proves that the damaged one was synced (`recover.rs`).
 //! - A callback taken before the sync began is completed by that sync, never earlier.
 //! - A change that no caller waits for is written with the next round, [`IDLE_FLUSH_INTERVAL`] later at the latest.
-//! - A failed write or sync is never retried: the kernel may have dropped the dirty pages, so a later success proves
-//!   nothing. Everything waiting fails, everything later fails, and the node must stop.
+//! - A failed write or sync is never retried: the kernel may have dropped the dirty pages, so a later success proves nothing. All waiters and all later changes fail, and the node must stop.
 
 #[cfg_attr(feature = "simulation", path = "flusher/simulated.rs")]
 mod driver;
@@ -36,10 +33,10 @@ use crate::{
     types::{RaftEntry, TypeConfig},
 };
 
-/// Longest time that changes which nobody waits for stay in memory.
+/// Longest time that a change without a waiter stays in memory.
 const IDLE_FLUSH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Makes entries durable, and what the log is like after them; or says why not.
+/// Writes and syncs entries together with the log's summary after them. The error is the reason for the failure.
 pub(super) type PersistFn = Box<dyn FnMut(&[RaftEntry], &LogSummary) -> Result<(), String> + Send>;
 
 /// How far the log is durable.
@@ -47,7 +44,7 @@ pub(super) type PersistFn = Box<dyn FnMut(&[RaftEntry], &LogSummary) -> Result<(
 pub(crate) struct FlushProgress {
     /// Every change up to this number is on disk.
     pub(crate) durable_change: u64,
-    /// Set once, for ever, when a write or a sync failed.
+    /// Set when a write or a sync has failed, and never cleared.
     pub(crate) failure: Option<String>,
 }
 
@@ -60,7 +57,7 @@ impl FlushWaiter {
     fn complete(self, result: io::Result<()>) {
         match self {
             Self::Append(callback) => callback.io_completed(result),
-            // The receiver is gone only when its caller was cancelled: nobody is left to tell.
+            // The receiver is gone only if the caller was cancelled and needs no result.
             Self::Sync(tx) => drop(tx.send(result)),
         }
     }
@@ -77,19 +74,20 @@ struct FlushQueue {
 }
 
 impl FlushQueue {
-    /// Takes all that is queued; `None` if there is no waiter and no change after `written`.
+    /// Takes everything that is queued; `None` if there is no waiter and no change after `durable_change`.
     fn take_round(&mut self, durable_change: u64) -> Option<FlushRound> {
-        (!self.waiters.is_empty() || self.summary.change_number != durable_change).then(|| {
-            FlushRound {
-                entries: std::mem::take(&mut self.entries),
-                waiters: std::mem::take(&mut self.waiters),
-                summary: self.summary,
-            }
+        if self.waiters.is_empty() && self.summary.change_number == durable_change {
+            return None;
+        }
+        Some(FlushRound {
+            entries: std::mem::take(&mut self.entries),
+            waiters: std::mem::take(&mut self.waiters),
+            summary: self.summary,
         })
     }
 }
 
-/// What is done at once.
+/// The entries and waiters that one write and one sync cover.
 struct FlushRound {
     entries: LogTail,
     waiters: Vec<FlushWaiter>,
@@ -103,7 +101,7 @@ struct FlusherShared {
 }
 
 impl FlusherShared {
-    /// From here on nothing is durable any more. These `waiters` and all others are told.
+    /// Fails the log permanently, and completes `waiters` and all queued waiters with the error.
     fn fail(&self, reason: &str, waiters: Vec<FlushWaiter>) {
         tracing::error!("{reason}");
         self.progress
@@ -126,7 +124,7 @@ pub(crate) struct Flusher {
 }
 
 impl Flusher {
-    /// Starts the thread. What is up to `durable` is already durable.
+    /// Starts the thread. `durable` is the summary of the log that is already on disk.
     pub(super) fn start(
         persist: PersistFn,
         witness: Witness,
@@ -158,10 +156,10 @@ impl Flusher {
         })
     }
 
-    /// Queues one change, which appends `entries` and leaves the log as `after` says; only the `waiter`, if `after` is as it was.
+    /// Queues one change, which appends `entries` and results in `summary`. If `summary` is unchanged, only `waiter` is queued.
     ///
     /// # Errors
-    /// When nothing is written any more; `waiter` is not told then.
+    /// When the flusher has stopped or failed. `waiter` is then dropped without being completed.
     pub(super) fn enqueue(
         &self,
         summary: LogSummary,
@@ -189,44 +187,40 @@ impl Flusher {
         self.check_not_failed().err().unwrap_or_else(closed_error)
     }
 
-    /// Fails if a write or a sync has.
+    /// Returns an error if a write or a sync has failed.
     pub(super) fn check_not_failed(&self) -> io::Result<()> {
         to_io_result(self.shared.progress.borrow().failure.as_deref())
     }
 
-    /// Returns once `is_reached`, which is asked again after every round; or fails as [`Flusher::check_not_failed`].
+    /// Waits until `is_reached` returns `true`; it is evaluated again after every round. Fails like [`Flusher::check_not_failed`].
     pub(super) async fn wait_until(
         &self,
         is_reached: impl Fn(&FlushProgress) -> bool,
     ) -> io::Result<()> {
-        let mut progress = self.progress();
-        let progress =
-            progress.wait_for(|current| current.failure.is_some() || is_reached(current));
-        to_io_result(
-            progress
-                .await
-                .map_err(|_| closed_error())?
-                .failure
-                .as_deref(),
-        )
+        let mut receiver = self.progress();
+        let progress = receiver
+            .wait_for(|current| current.failure.is_some() || is_reached(current))
+            .await
+            .map_err(|_| closed_error())?;
+        to_io_result(progress.failure.as_deref())
     }
 
-    /// Bytes that are not being written yet.
+    /// Bytes of the entries that wait for the next round.
     pub(super) fn queued_bytes(&self) -> usize {
         lock(&self.shared.queue).entries.bytes()
     }
 
-    /// Nothing is durable any more, for a reason that was found elsewhere.
+    /// Fails the log permanently, for a reason that was detected outside the flusher.
     pub(crate) fn fail(&self, reason: &str) {
         self.shared.fail(reason, Vec::new());
     }
 
-    /// How far the log is durable, now and later.
+    /// Subscribes to how far the log is durable.
     pub(crate) fn progress(&self) -> watch::Receiver<FlushProgress> {
         self.shared.progress.subscribe()
     }
 
-    /// Writes and syncs what is waiting and ends the thread. Blocks; calling it again does nothing.
+    /// Writes and syncs the queued changes and joins the thread. Blocks; calling it again does nothing.
     pub(crate) fn stop(&self) {
         lock(&self.shared.queue).is_stopped = true;
         self.shared.wake.notify_one();
@@ -245,11 +239,12 @@ impl Drop for Flusher {
     }
 }
 
-/// Writes rounds to the disk; the [`driver`] says when.
+/// Writes rounds to the disk. The [`driver`] decides when.
 struct FlushWorker {
     shared: Arc<FlusherShared>,
     persist: PersistFn,
     witness: Witness,
+    /// Cleared by the first failed write of the witness, so that only one warning is logged.
     witness_works: bool,
     sync_times: Arc<SyncTimes>,
     /// Number of the last durable change.
@@ -265,6 +260,7 @@ impl FlushWorker {
             waiters,
             summary,
         } = round;
+
         let failure = shared.progress.borrow().failure.clone();
         if let Some(reason) = failure {
             complete_all(waiters, Some(&reason));
@@ -274,6 +270,7 @@ impl FlushWorker {
             complete_all(waiters, None);
             return true;
         }
+
         self.sync_times.begin();
         let persisted = (self.persist)(entries.as_slice(), &summary);
         let elapsed = started_at.elapsed();
@@ -282,17 +279,24 @@ impl FlushWorker {
             shared.fail(&reason, waiters);
             return false;
         }
+
         self.durable_change = summary.change_number;
         instruments().log_sync.record(seconds(elapsed));
         instruments()
             .log_sync_appends
             .record(count_as_f64(waiters.len()));
+
         if let Err(error) = self.witness.record(summary.change_number)
             && std::mem::take(&mut self.witness_works)
         {
-            tracing::warn!(%error, "failed to write the log's witness file; damage at the end of the log may go undetected");
+            tracing::warn!(
+                %error,
+                "failed to write the log's witness file; damage at the end of the log may go \
+                 undetected"
+            );
         }
-        // It may have been failed from elsewhere meanwhile.
+
+        // `Flusher::fail` may have been called during the sync.
         let mut failure = None;
         shared.progress.send_modify(|progress| {
             failure.clone_from(&progress.failure);
@@ -344,11 +348,11 @@ mod tests {
         }
     }
 
-    /// Change number `number`, and what comes of it.
+    /// Queues change `number` and returns the receiver of its result.
     fn change(flusher: &Flusher, number: u64) -> oneshot::Receiver<io::Result<()>> {
         let (tx, rx) = oneshot::channel();
         let waiter = Some(FlushWaiter::Sync(tx));
-        // The receiver shows a refusal: its sender is gone.
+        // If the change is refused, the receiver sees that its sender was dropped.
         drop(flusher.enqueue(numbered(number), waiter, &[]));
         rx
     }
@@ -395,11 +399,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let sync = Box::new(|_: &[RaftEntry], _: &LogSummary| panic!("ordered by the test"));
         let flusher = start(dir.path(), sync);
-        let (mut progress, waiting) = (flusher.progress(), change(&flusher, 1));
+        let mut progress = flusher.progress();
+        let waiting = change(&flusher, 1);
         let failure = progress.wait_for(|p| p.failure.is_some()).await;
         let failure = failure.unwrap().failure.clone().unwrap();
         assert!(failure.contains("panicked"), "{failure}");
-        // Taken by the thread or not, whoever waits is told.
+        // The waiter fails whether or not the thread has already taken it.
         assert!(!matches!(waiting.await, Ok(Ok(()))));
         assert!(flusher.wait_until(|_| false).await.is_err());
         assert!(!matches!(change(&flusher, 2).await, Ok(Ok(()))));
@@ -415,7 +420,8 @@ mod tests {
             dir.path(),
             Box::new(move |_, _| outcome.take().unwrap_or(Ok(()))),
         );
-        let (failure, mut progress) = (change(&flusher, 1), flusher.progress());
+        let failure = change(&flusher, 1);
+        let mut progress = flusher.progress();
         assert!(failure.await.unwrap().is_err());
         let seen = progress
             .wait_for(|p| p.failure.is_some())

@@ -1,17 +1,12 @@
 //! The Raft log in segment files of its own.
 //!
-//! In: entries, votes and truncations from openraft, in order. Out: entries readable at once and durable soon, with a
-//! callback when they are.
+//! In: entries, votes and truncations from openraft, in order. Out: entries that are readable immediately, and a callback when they are durable.
 //!
 //! Invariants
-//! - Every change has a running number; changes reach the disk in that order, so vote and entries are never reordered, and all
-//!   changes up to some number are what a crash leaves.
-//! - `append` returns when the entries can be read, before they are written; the flusher writes and syncs them on a thread of
-//!   its own and completes the callback after. No thread that answers requests waits for the disk here.
-//! - What is not written yet is in memory: the tail keeps every entry that may be, and what the files hold from the tail's
-//!   first entry on does not count.
-//! - After one failed write or sync, and after a leader has shown that acknowledged entries are gone, nothing is written any
-//!   more.
+//! - Every change has a sequence number. Changes reach the disk in that order, so vote and entries are never reordered, and a crash preserves all changes up to some number.
+//! - `append` returns when the entries can be read, before they are written. The flusher writes and syncs them on its own thread and then completes the callback. No thread that serves requests waits for the disk here.
+//! - The in-memory tail keeps every entry that may not be written yet. From the tail's first entry on, the content of the files is ignored.
+//! - Nothing more is written after a failed write or sync, or after a leader has shown that acknowledged entries are gone.
 //!
 //! Source: openraft `docs/protocol/io_ordering`; Ongaro's dissertation §10.2.1 (the leader writes in parallel).
 
@@ -66,9 +61,9 @@ use crate::{
     },
 };
 
-/// Bytes that may wait to be written; the next append waits then.
+/// When more bytes than this wait to be written, the next append waits.
 const MAX_QUEUED_BYTES: usize = 32 << 20;
-/// Bytes of entries given out at once; one entry is always given.
+/// Maximum bytes of entries that one read returns. It always returns at least one entry.
 pub(crate) const MAX_READ_BYTES: usize = 2 << 20;
 
 /// The Raft log. Clones share it.
@@ -82,25 +77,33 @@ struct LogShared {
     writer: Mutex<LogWriter>,
 }
 
-/// Everything that changes with a write.
+/// An append that may not be durable yet.
+struct PendingAppend {
+    /// Index of its last entry.
+    last_index: u64,
+    change_number: u64,
+}
+
+/// The in-memory state of the log, which every write updates.
 struct LogWriter {
     summary: LogSummary,
-    /// Index of the first entry there is or may be. openraft's log starts at 0; its storage suite starts elsewhere.
+    /// Index of the first entry, present or future. openraft's log starts at 0; its storage test suite starts elsewhere.
     first_index: u64,
-    /// Truncations and purges in this run.
+    /// Number of truncations and purges since the log was opened.
     removals: u64,
     tail: LogTail,
     sizes: LogSizeIndex,
-    /// Appends that may not be durable yet: (last index, number of the change), both ascending.
-    pending_appends: VecDeque<(u64, u64)>,
+    /// In ascending order of both index and change number.
+    pending_appends: VecDeque<PendingAppend>,
     /// Every entry up to here is durable.
     durable_index: Option<u64>,
 }
 
 impl LogWriter {
-    /// `stored`: bytes of the entries on disk, roughly.
+    /// `stored_bytes` is the approximate size of the entries on disk.
     fn new(summary: LogSummary, stored_bytes: u64) -> Self {
-        let (first, durable) = (summary.indexes().start, summary.last.map(|last| last.index));
+        let first = summary.indexes().start;
+        let durable = summary.last.map(|last| last.index);
         Self {
             summary,
             first_index: first,
@@ -114,7 +117,7 @@ impl LogWriter {
         }
     }
 
-    /// Queues one change, which appends `entries`; `then` is the log's state after it. `waiter` is told when it is durable.
+    /// Queues one change, which appends `entries` and results in `new_summary`. `waiter` is completed when it is durable.
     fn write(
         &mut self,
         flusher: &Flusher,
@@ -129,21 +132,19 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Takes note of what has become durable, and keeps at most `tail_bytes` of that in memory.
+    /// Retires the appends up to `durable_change`, and evicts durable entries from the tail until it fits in `tail_bytes`.
     fn advance_durable(&mut self, durable_change: u64, tail_bytes: usize) {
-        while let Some((index, _)) = self
-            .pending_appends
-            .front()
-            .filter(|(_, number)| *number <= durable_change)
+        while let Some(append) = self.pending_appends.front()
+            && append.change_number <= durable_change
         {
-            self.durable_index = self.durable_index.max(Some(*index));
+            self.durable_index = self.durable_index.max(Some(append.last_index));
             self.pending_appends.pop_front();
         }
         self.tail.shrink(tail_bytes, self.durable_index);
     }
 }
 
-/// See [`LogStore::mark_rolled_back`].
+/// Refuses a log that [`LogStore::mark_rolled_back`] has marked.
 fn check_not_rolled_back(path: &Path) -> Result<(), OpenError> {
     match std::fs::read_to_string(path.join(ROLLED_BACK_FILE)) {
         Ok(reason) => Err(OpenError::Damaged {
@@ -164,7 +165,7 @@ impl LogStore {
         Self::open_with(path, identity, || Ok(()))
     }
 
-    /// Opens the log of a member, which must be there; see [`existence`].
+    /// Opens the log of a member, which must already exist; see [`existence`].
     pub(crate) fn reopen(path: &Path, identity: &RaftIdentity) -> Result<Self, OpenError> {
         check_not_rolled_back(path)?;
         let recovered = recover(path)?;
@@ -198,6 +199,7 @@ impl LogStore {
             last_header: last,
             unused_segment: unused,
         } = recovered;
+
         let is_new = last.is_none();
         let last = last.unwrap_or_else(|| {
             LogRecordHeader::origin(keys::format_value(&identity.cluster_id, identity.raft_id))
@@ -205,6 +207,7 @@ impl LogStore {
         identity.check_owns(path, &last.owner)?;
         let summary = last.summary();
         let witness = Witness::open(path, summary.change_number)?;
+
         if let Some(unused) = unused {
             std::fs::remove_file(segments.path(unused)).map_err(io_error)?;
         }
@@ -213,16 +216,18 @@ impl LogStore {
             .iter()
             .map(|segment| segment.end_offset)
             .sum();
+
         let segments = Arc::new(segments);
         let mut appender = Appender::open(Arc::clone(&segments), last).map_err(io_error)?;
         if is_new {
             appender.write(&[], &summary).map_err(io_error)?;
         }
-        // What was recovered must be durable before it is counted on: the last run may have died before its sync.
+        // Sync the recovered records before relying on them: the last run may have died before its sync.
         appender.sync().map_err(io_error)?;
-        // The state may need their room to open.
+        // The state may need their disk space to open.
         segments.remove_spares(0).map_err(io_error)?;
         witness.record(summary.change_number).map_err(io_error)?;
+
         let describe_failure = |action, error: io::Error| {
             format!(
                 "{action} the Raft log failed: {error}{}",
@@ -238,6 +243,7 @@ impl LogStore {
                 .and_then(|()| appender.sync());
             synced.map_err(|error| describe_failure("syncing", error))
         });
+
         let times = Arc::<SyncTimes>::default();
         let flusher =
             Flusher::start(persist, witness, summary, Arc::clone(&times)).map_err(io_error)?;
@@ -254,17 +260,16 @@ impl LogStore {
         &self.0.segments.dir
     }
 
-    /// The leader has shown that entry `index`, which this node had acknowledged to it, is not there any more. Nothing is
-    /// written behind that, the node ends, and does not start on these data again: its vote would count for what it has lost.
+    /// Records that the leader has shown entry `index` to be missing, although this node had acknowledged it. Nothing more is written, the node exits, and it refuses to start on this data again: its vote would count for entries that it has lost.
     pub(crate) fn mark_rolled_back(&self, index: u64) {
         if self.0.flusher.check_not_failed().is_err() {
             return;
         }
         let reason = format!(
-            "this node acknowledged entry {index} to the leader but no longer has it: its disk was rolled back to an older \
-             state, or loses synced writes"
+            "this node acknowledged entry {index} to the leader but no longer has it: its disk was \
+             rolled back to an older state, or loses synced writes"
         );
-        // Without the mark the next start finds it out anew, as long as that leader leads.
+        // Without the marker file, the next start detects the loss again only while the same leader is in office.
         if let Err(error) = write_atomically(&self.path().join(ROLLED_BACK_FILE), reason.as_bytes())
         {
             tracing::error!(%error, "failed to mark the log as rolled back");
@@ -282,7 +287,7 @@ impl LogStore {
         lock(&self.0.writer).summary.purged
     }
 
-    /// Returns once everything that was written before is durable.
+    /// Waits until all changes queued so far are durable.
     ///
     /// # Errors
     /// When a sync has failed.
@@ -314,7 +319,8 @@ impl LogStore {
 
     /// Id of the last entry of each leader, from entry `first` to entry `last`, by bisection. Blocks.
     fn last_of_each_leader(&self, first: LogId, last: LogId) -> io::Result<Vec<LogId>> {
-        let (mut last_ids, mut spans) = (Vec::new(), vec![(first, last)]);
+        let mut last_ids = Vec::new();
+        let mut spans = vec![(first, last)];
         while let Some((low, high)) = spans.pop() {
             if low.leader_id == high.leader_id {
                 continue;
@@ -338,18 +344,18 @@ impl LogStore {
         writer.summary.last.is_none() && writer.summary.vote.is_none()
     }
 
-    /// The newest vote, durable or about to be. Nobody is told of one before it is here.
+    /// The newest vote, durable or about to be. No other node learns of a vote before it is recorded here.
     pub(crate) fn vote(&self) -> Option<Vote> {
         lock(&self.0.writer).summary.vote
     }
 
-    /// The writer, unless a write or a sync has failed: what is written behind that could only mislead.
+    /// Locks the writer. Fails if a write or a sync has failed, because anything written after that would be misleading.
     fn writer(&self) -> io::Result<MutexGuard<'_, LogWriter>> {
         self.0.flusher.check_not_failed()?;
         Ok(lock(&self.0.writer))
     }
 
-    /// Returns once there is room for more that is to be written.
+    /// Waits until the flusher's queue is within [`MAX_QUEUED_BYTES`].
     async fn wait_for_queue_space(&self) -> io::Result<()> {
         let flusher = &self.0.flusher;
         if flusher.queued_bytes() <= MAX_QUEUED_BYTES {
@@ -365,9 +371,10 @@ impl LogStore {
         entries: Vec<RaftEntry>,
         callback: IOFlushed<crate::types::TypeConfig>,
     ) -> io::Result<()> {
-        // The log's size is what it takes of the disk.
+        // Headers and padding are charged to the next entry, so that the size index reflects disk usage.
         let mut overhead = std::mem::take(&mut lock(&self.0.segments.files).overhead_bytes);
         let durable_change = self.0.flusher.progress().borrow().durable_change;
+
         let mut writer = self.writer()?;
         let waiter = Some(FlushWaiter::Append(callback));
         let was_empty = writer.summary.last == writer.summary.purged;
@@ -377,15 +384,18 @@ impl LogStore {
             .map(|entry| entry.log_id)
             .or(new_summary.last);
         writer.write(&self.0.flusher, waiter, new_summary, &entries)?;
+
         let number = writer.summary.change_number;
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
             if was_empty {
                 writer.first_index = first.log_id.index;
             }
-            writer
-                .pending_appends
-                .push_back((last.log_id.index, number));
+            writer.pending_appends.push_back(PendingAppend {
+                last_index: last.log_id.index,
+                change_number: number,
+            });
         }
+
         instruments().log_entries.increment(entries.len() as u64);
         for entry in entries {
             let bytes = approximate_size(&entry) as u64 + std::mem::take(&mut overhead);
@@ -395,7 +405,7 @@ impl LogStore {
         Ok(())
     }
 
-    /// Keeps few entries in memory until more are appended; who needs others reads them from the disk.
+    /// Shrinks the in-memory tail until more entries are appended. Evicted entries are read from the disk.
     pub(crate) fn release_memory(&self) {
         let durable_change = self.0.flusher.progress().borrow().durable_change;
         lock(&self.0.writer).advance_durable(durable_change, QUIET_TAIL_BYTES);
@@ -419,6 +429,7 @@ impl LogStore {
         if next >= writer.summary.indexes().end {
             return Ok(());
         }
+
         let mut new_summary = writer.summary;
         let is_after_purged = |last: &LogId| {
             new_summary
@@ -427,6 +438,7 @@ impl LogStore {
         };
         new_summary.last = last.filter(is_after_purged).or(new_summary.purged);
         writer.write(&self.0.flusher, None, new_summary, &[])?;
+
         writer.removals += 1;
         writer.sizes.truncate_after(next.saturating_sub(1));
         let last_retained = next.checked_sub(1);
@@ -434,8 +446,9 @@ impl LogStore {
         match last_retained {
             None => writer.pending_appends.clear(),
             Some(last_retained) => {
-                let appended = writer.pending_appends.iter_mut();
-                appended.for_each(|(index, _)| *index = (*index).min(last_retained));
+                for append in &mut writer.pending_appends {
+                    append.last_index = append.last_index.min(last_retained);
+                }
             }
         }
         Ok(())
@@ -459,7 +472,7 @@ impl LogStore {
         Ok(())
     }
 
-    /// Removes the files of purged entries; if the disk `has_room`, only those that are not worth recycling.
+    /// Removes the files of purged entries. With `has_free_space`, those that are worth recycling are kept.
     pub(crate) async fn reclaim(&self, has_free_space: bool) -> io::Result<()> {
         let segments = Arc::clone(&self.0.segments);
         spawn_blocking(move || {
@@ -474,18 +487,17 @@ impl LogStore {
         .map_err(io::Error::other)?
     }
 
-    /// Bytes of the entries after `index`, roughly.
+    /// Approximate bytes of the entries after `index`.
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
         lock(&self.0.writer).sizes.bytes_after(index)
     }
 
-    /// The lowest index after which the log has at most `bytes`, roughly.
+    /// The lowest index after which the log has at most approximately `bytes`.
     pub(crate) fn purge_index_for_size(&self, bytes: u64) -> u64 {
         lock(&self.0.writer).sizes.purge_index_for_size(bytes)
     }
 
-    /// Entries from `start` on and before `end` that the log has: as many as fit in `max_bytes` and lie in one place, memory or
-    /// disk, but at least one.
+    /// Reads the entries in `start..end` that the log has: as many as fit in `max_bytes` and come from one source, memory or disk, but at least one.
     ///
     /// # Errors
     /// A hole or a damaged record between the log's bounds.
@@ -503,27 +515,30 @@ impl LogStore {
                 if start >= end {
                     return Ok(Vec::new());
                 }
+
                 if let Some(entries) = writer.tail.read(start, end, max_bytes) {
                     return Ok(entries);
                 }
-                // What the tail has may be newer than what is written.
+                // Stop where the tail begins: its entries may be newer than those on disk.
                 let end = writer
                     .tail
                     .first_index()
                     .map_or(end, |first| end.min(first));
                 (start..end, writer.removals)
             };
+
             let segments = Arc::clone(&self.0.segments);
             let read = spawn_blocking(move || segments.read(indexes, max_bytes));
             let read = read.await.map_err(io::Error::other)?;
-            // What was truncated or purged meanwhile is not missing.
+
+            // Retry if a concurrent truncation or purge may have caused the error.
             if read.is_ok() || lock(&self.0.writer).removals == removals {
                 return read;
             }
         }
     }
 
-    /// Returns once the entry at `index`, if it was appended here, is durable here.
+    /// Waits until the entry at `index`, if it was appended to this log, is durable.
     ///
     /// # Errors
     /// When a sync has failed.
@@ -533,8 +548,8 @@ impl LogStore {
             let append = writer
                 .pending_appends
                 .iter()
-                .find(|(last, _)| *last >= index);
-            append.map_or(0, |(_, number)| *number)
+                .find(|append| append.last_index >= index);
+            append.map_or(0, |append| append.change_number)
         };
         self.0
             .flusher
@@ -566,9 +581,9 @@ impl LogStore {
 /// The log of a stopped node, for inspection.
 pub(crate) struct ReadOnlyLog {
     segments: Segments,
-    /// Of its entries.
+    /// Indexes of the entries that [`ReadOnlyLog::entries`] returns.
     indexes: std::ops::Range<u64>,
-    /// Running number of its last change.
+    /// Sequence number of the last change.
     last_change: u64,
 }
 
@@ -592,8 +607,10 @@ impl ReadOnlyLog {
     pub(crate) fn entries(&self) -> impl Iterator<Item = io::Result<RaftEntry>> + '_ {
         let mut rest = self.indexes.clone();
         let chunks = std::iter::from_fn(move || {
-            let chunk =
-                (!rest.is_empty()).then(|| self.segments.read(rest.clone(), MAX_READ_BYTES))?;
+            if rest.is_empty() {
+                return None;
+            }
+            let chunk = self.segments.read(rest.clone(), MAX_READ_BYTES);
             rest.start = chunk
                 .as_ref()
                 .map_or(rest.end, |chunk| rest.start + chunk.len() as u64);

@@ -1,4 +1,4 @@
-//! Checks of a stopped node's log that change nothing, for a snapshot of its data.
+//! Read-only checks of a stopped node's log, used to take a snapshot of its data.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl ReadOnlyLog {
-    /// The entries of `identity`'s log in `path` that follow a state which has `applied` so far.
+    /// Opens the log of `identity` in `path` to read the entries after `applied`, the state's last applied entry.
     pub(crate) fn open_after(
         path: &Path,
         identity: &RaftIdentity,
@@ -19,25 +19,33 @@ impl ReadOnlyLog {
             path: path.to_owned(),
             why: reason.to_owned(),
         };
-        let recovered = path.is_dir().then(|| recover(path)).transpose()?;
-        let recovered = recovered.and_then(|log| Some((log.segments, log.last_header?)));
-        let Some((segments, head)) = recovered else {
+
+        if !path.is_dir() {
+            return Err(existence::missing_log_error(path));
+        }
+        let recovered = recover(path)?;
+        let segments = recovered.segments;
+        let Some(header) = recovered.last_header else {
             return Err(existence::missing_log_error(path));
         };
-        existence::require_vote(path, Some(&head))?;
-        identity.check_owns(path, &head.owner)?;
-        let summary = head.summary();
-        let (log_indexes, next) = (summary.indexes(), applied.map_or(0, |id| id.index + 1));
+        existence::require_vote(path, Some(&header))?;
+        identity.check_owns(path, &header.owner)?;
+
+        let summary = header.summary();
+        let log_indexes = summary.indexes();
+        let next = applied.map_or(0, |id| id.index + 1);
         if log_indexes.start > next {
             return Err(damaged("the log begins after the end of the state"));
         }
-        // A log that ends earlier is one whose snapshot was just installed; lost writes are the witness's to tell.
+
+        // A log may end before the state if a snapshot was just installed. Lost writes are detected by the witness.
         if let Some(applied) = applied.filter(|id| log_indexes.contains(&id.index)) {
             let logged = segments.read(applied.index..next, 0).unwrap_or_default();
             if logged.first().is_some_and(|entry| entry.log_id != applied) {
                 return Err(damaged("the log and the state disagree"));
             }
         }
+
         Ok(Self {
             segments,
             indexes: next..log_indexes.end.max(next),

@@ -1,16 +1,16 @@
-//! Reads one segment. There is no index: records begin at pages and identify themselves, so an entry is found by bisection.
+//! Reads one segment. There is no index: records are page-aligned and identify themselves, so an entry is found by bisection.
 //!
 //! Invariants
-//! - Nothing behind the given end is read, not by the kernel's read-ahead either: those pages may be written past the page cache
-//!   at this moment, and a cached copy of them would be stale.
+//! - Nothing after the given end is read, not even by the kernel's read-ahead: those pages may be being written with direct I/O, and a cached copy of them would be stale.
 
 use std::{fs::File, io, ops::Range, os::unix::fs::FileExt, path::Path};
 
 use super::record::{self, HEADER_BYTES, LogRecordHeader, PAGE_BYTES};
 use crate::{disk::keys, types::RaftEntry};
 
-/// Bytes read at once while searching, and at most while reading on.
+/// Bytes read at once while searching.
 const PROBE_BYTES: usize = 4 * PAGE_BYTES;
+/// Limit of the read-ahead during sequential reads.
 const MAX_READ_AHEAD_BYTES: usize = 1 << 20;
 
 /// An open segment.
@@ -18,7 +18,7 @@ pub(super) struct SegmentReader {
     file: File,
     segment: u64,
     pub(super) end: u64,
-    /// What was read last, and its offset.
+    /// The bytes that were read last, starting at `window_offset` in the file.
     window: Vec<u8>,
     window_offset: u64,
 }
@@ -38,10 +38,11 @@ impl SegmentReader {
         })
     }
 
-    /// `length` bytes from `offset` on; fewer at the end.
+    /// Reads `length` bytes at `offset`, or fewer at the end of the segment.
     fn read_bytes(&mut self, offset: u64, length: usize) -> io::Result<&[u8]> {
         let remaining = usize::try_from(self.end.saturating_sub(offset)).unwrap_or(usize::MAX);
         let length = length.min(remaining);
+
         let buffered = self.window_offset..=self.window_offset + self.window.len() as u64;
         if !buffered.contains(&offset) || !buffered.contains(&(offset + length as u64)) {
             let is_sequential = buffered.contains(&offset.saturating_sub(PAGE_BYTES as u64));
@@ -50,23 +51,22 @@ impl SegmentReader {
             } else {
                 0
             };
-            self.window = vec![
-                0;
-                read_ahead
-                    .clamp(PROBE_BYTES, MAX_READ_AHEAD_BYTES)
-                    .max(length)
-                    .min(remaining)
-            ];
+            let window_bytes = read_ahead
+                .clamp(PROBE_BYTES, MAX_READ_AHEAD_BYTES)
+                .max(length)
+                .min(remaining);
+            self.window = vec![0; window_bytes];
             self.window_offset = offset;
             self.file.read_exact_at(&mut self.window, offset)?;
         }
+
         let skip = usize::try_from(offset - self.window_offset).map_err(io::Error::other)?;
         self.window
             .get(skip..skip + length)
             .ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
-    /// The head at `offset`, if there is a whole one.
+    /// Reads the header at `offset`; `None` if there is no intact one.
     pub(super) fn read_header(&mut self, offset: u64) -> io::Result<Option<LogRecordHeader>> {
         let segment = self.segment;
         Ok(LogRecordHeader::decode_at(
@@ -76,7 +76,7 @@ impl SegmentReader {
         ))
     }
 
-    /// The first whole head in `offsets`, which begin at a page.
+    /// Finds the first intact header in `offsets`, whose start must be page-aligned.
     pub(super) fn find_first_header(
         &mut self,
         offsets: Range<u64>,
@@ -87,15 +87,16 @@ impl SegmentReader {
             .transpose()
     }
 
-    /// The encoded entries behind `head`, if they are whole.
+    /// Reads the encoded entries that follow `header`; `None` if they are torn or damaged.
     pub(super) fn read_body(&mut self, header: &LogRecordHeader) -> io::Result<Option<&[u8]>> {
         let body = self.read_bytes(header.offset + HEADER_BYTES as u64, header.length as usize)?;
         Ok(header.matches_body(body).then_some(body))
     }
 
-    /// Head of the record that holds entry `index`.
+    /// Finds the header of the record that holds entry `index`.
     fn find_record(&mut self, index: u64) -> io::Result<Option<LogRecordHeader>> {
-        let (mut low, mut high) = (0, self.end);
+        let mut low = 0;
+        let mut high = self.end;
         while low < high {
             let middle = low.midpoint(high) / PAGE_BYTES as u64 * PAGE_BYTES as u64;
             match self.find_first_header(middle..high)? {
@@ -107,7 +108,7 @@ impl SegmentReader {
         Ok(None)
     }
 
-    /// The entries `indexes`: as many as fit in `max_bytes`, but at least one.
+    /// Reads the entries `indexes`: as many as fit in `max_bytes`, but at least one.
     ///
     /// # Errors
     /// `InvalidData` when one of them is missing or damaged.
@@ -125,7 +126,10 @@ impl SegmentReader {
             );
             io::Error::new(io::ErrorKind::InvalidData, reason)
         };
-        let (mut entries, mut bytes, mut next) = (Vec::new(), 0, indexes.start);
+
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        let mut next = indexes.start;
         let mut next_header = self.find_record(next)?;
         loop {
             let header = next_header.ok_or_else(|| damaged(next))?;
@@ -139,6 +143,7 @@ impl SegmentReader {
                 entries.push(record::decode_entry(next, encoded).ok_or_else(|| damaged(next))?);
                 next += 1;
             }
+
             if next >= indexes.end {
                 return Ok(entries);
             }

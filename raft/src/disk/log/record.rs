@@ -1,14 +1,15 @@
-//! The log's one kind of record: all that one sync makes durable.
+//! The log's only record type. A record holds everything that one sync makes durable.
 //!
 //! ```text
-//! magic 4 | crc32c of the rest of the head, u32 BE | Head (prost, length first), zeroes up to byte 320
-//! entries (prost, each length first) | zeroes up to the next page
+//! magic 4 | crc32c of the rest of the header, u32 BE
+//! LogRecordHeader (prost, length-delimited) | zeroes up to byte 320
+//! entries (prost, each length-delimited) | zeroes up to the next page
 //! ```
 //!
 //! Invariants
-//! - A record begins at a page and has its pages to itself: no write touches a page that was synced.
-//! - A head names its own segment and offset, so what a recycled file held before is no record.
-//! - A head holds the whole [`LogSummary`]: votes, truncations and purges need no replay.
+//! - A record is page-aligned and shares no page with another: no write touches a page that was synced.
+//! - A header names its own segment and offset, so the old content of a recycled file is not mistaken for a record.
+//! - A header holds the whole [`LogSummary`]: votes, truncations and purges need no replay.
 
 use std::io;
 
@@ -21,7 +22,7 @@ use crate::types::{
     },
 };
 
-/// Unit of writing, bytes; also the alignment that direct I/O asks for.
+/// Unit of writing, in bytes; also the alignment that direct I/O requires.
 pub(super) const PAGE_BYTES: usize = 4096;
 /// Bytes of a record before its entries.
 pub(super) const HEADER_BYTES: usize = 320;
@@ -30,13 +31,13 @@ pub(super) const MAGIC: &[u8; 4] = b"SRLG";
 /// Everything about the log but its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LogSummary {
-    /// Running number of the last change.
+    /// Sequence number of the last change.
     pub(super) change_number: u64,
     pub(super) vote: Option<Vote>,
     pub(super) purged: Option<LogId>,
-    /// May lag.
+    /// May lag behind the actual commit index.
     pub(super) committed: Option<LogId>,
-    /// The last entry, or the last purged one. Entries on disk behind it were truncated.
+    /// The last entry, or the last purged one. Any later entries on disk were truncated.
     pub(super) last: Option<LogId>,
 }
 
@@ -48,7 +49,7 @@ impl LogSummary {
     }
 }
 
-/// What a record says of itself and of the log.
+/// A record's position, extent and checksum, and the log's summary after it.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct LogRecordHeader {
     /// Layout version, cluster and node.
@@ -58,16 +59,18 @@ pub(super) struct LogRecordHeader {
     pub(super) segment: u64,
     #[prost(uint64, tag = "3")]
     pub(super) offset: u64,
-    /// Its entries are `first..next`.
+    /// The record holds the entries with indexes `first..next`.
     #[prost(uint64, tag = "4")]
     pub(super) first: u64,
     #[prost(uint64, tag = "5")]
     pub(super) next: u64,
-    /// Bytes of its entries.
+    /// Bytes of the encoded entries.
     #[prost(uint32, tag = "6")]
     pub(super) length: u32,
+    /// CRC-32C of the encoded entries.
     #[prost(fixed32, tag = "7")]
     pub(super) checksum: u32,
+    /// [`LogSummary::change_number`].
     #[prost(uint64, tag = "8")]
     number: u64,
     #[prost(message, optional, tag = "9")]
@@ -81,7 +84,7 @@ pub(super) struct LogRecordHeader {
 }
 
 impl LogRecordHeader {
-    /// What comes before the first record of `owner`'s log.
+    /// A stand-in for the header that precedes the first record of `owner`'s log.
     pub(super) fn origin(owner: Vec<u8>) -> Self {
         Self {
             owner,
@@ -89,7 +92,7 @@ impl LogRecordHeader {
         }
     }
 
-    /// The head that `bytes` begin with, if it is whole and was written to this place.
+    /// Decodes the header at the start of `bytes`, if it is intact and was written to this `segment` and `offset`.
     pub(super) fn decode_at(bytes: &[u8], segment: u64, offset: u64) -> Option<Self> {
         let (checksum, rest) = bytes
             .get(..HEADER_BYTES)?
@@ -102,7 +105,7 @@ impl LogRecordHeader {
         ((header.segment, header.offset) == (segment, offset)).then_some(header)
     }
 
-    /// The log after this record.
+    /// The log's summary after this record.
     pub(super) fn summary(&self) -> LogSummary {
         LogSummary {
             change_number: self.number,
@@ -123,7 +126,7 @@ impl LogRecordHeader {
         self.offset + self.size() as u64
     }
 
-    /// Whether `body` is what was written behind this head.
+    /// Whether `body` has the length and checksum that this header records.
     pub(super) fn matches_body(&self, body: &[u8]) -> bool {
         body.len() == self.length as usize && crc32c::crc32c(body) == self.checksum
     }
@@ -136,7 +139,7 @@ pub(super) struct LogRecord {
 }
 
 impl LogRecord {
-    /// A record of contiguous `entries`, placed directly behind `before`.
+    /// A record of contiguous `entries`, placed directly after `previous`.
     pub(super) fn new(
         previous: &LogRecordHeader,
         entries: &[RaftEntry],
@@ -150,6 +153,7 @@ impl LogRecord {
         let length: usize = lengths
             .map(|length| prost::length_delimiter_len(length) + length)
             .sum();
+
         let header = LogRecordHeader {
             owner: previous.owner.clone(),
             segment: previous.segment,
@@ -167,7 +171,7 @@ impl LogRecord {
         Ok(Self { header, entries })
     }
 
-    /// Encodes it somewhere in `buffer`, at an address that is a multiple of [`PAGE_BYTES`].
+    /// Encodes the record into `buffer`, at an address that is a multiple of [`PAGE_BYTES`], and returns that slice.
     pub(super) fn encode<'a>(&mut self, buffer: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
         let size = self.header.size();
         if buffer.len() < size + PAGE_BYTES {
@@ -178,6 +182,7 @@ impl LogRecord {
         let (header, rest) = record.split_at_mut(HEADER_BYTES);
         let (body, padding) = rest.split_at_mut(self.header.length as usize);
         padding.fill(0);
+
         let mut unwritten = &mut *body;
         for entry in &self.entries {
             entry
@@ -185,6 +190,7 @@ impl LogRecord {
                 .map_err(io::Error::other)?;
         }
         self.header.checksum = crc32c::crc32c(body);
+
         let (magic, rest) = header.split_at_mut(MAGIC.len());
         let (checksum, rest) = rest.split_at_mut(size_of::<u32>());
         magic.copy_from_slice(MAGIC);
@@ -205,7 +211,7 @@ pub(super) fn split_entries(mut body: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Decodes what must be entry `index`.
+/// Decodes an entry; `None` if it is malformed or its index is not `index`.
 pub(super) fn decode_entry(index: u64, encoded: &[u8]) -> Option<RaftEntry> {
     let entry = entry_from_proto(EntryProto::decode(encoded).ok()?).ok()?;
     (entry.log_id.index == index).then_some(entry)

@@ -1,28 +1,26 @@
-//! Start-up: finds the end of the log, or refuses a log that has lost something which was synced.
+//! Start-up: finds the end of the log, or refuses a log that has lost synced data.
 //!
-//! In: the log's directory, which is not changed. Out: its segments and its last whole record. Only the newest segment is read
-//! whole; damage inside an older one is found when an entry of it is read.
+//! In: the log's directory, which is not changed. Out: its segments and its last intact record. Only the newest segment is read completely; damage inside an older one is found when one of its entries is read.
 //!
 //! Invariants
-//! - No record is written before the one before it is synced. So only the last one can be torn, whatever the order in which its
-//!   pages reached the disk, and it was never acknowledged. A broken record with another behind it is damage.
-//! - Every segment from the first entry on is there.
+//! - A record is written only after the previous one is synced. So only the last one can be torn, whatever the order in which its pages reached the disk, and it was never acknowledged. A broken record that is followed by another is damage.
+//! - No segment is missing from the first entry on.
 
 use std::{fs, io, path::Path, sync::Mutex};
 
 use super::{
     reader::SegmentReader,
     record::{LogRecordHeader, PAGE_BYTES},
-    segments::{Segment, SegmentFiles, Segments},
+    segments::{Segment, SegmentFiles, Segments, SpareSegment},
 };
-use crate::{disk::keys, process::runtime::Instant, types::error::OpenError};
+use crate::{disk::keys, types::error::OpenError};
 
-/// What a log's directory holds.
+/// The result of scanning a log's directory.
 pub(super) struct RecoveredLog {
     pub(super) segments: Segments,
     /// `None`: a new log.
     pub(super) last_header: Option<LogRecordHeader>,
-    /// A segment behind `last` that was made and got no whole record.
+    /// A segment after `last_header` that was created but holds no intact record.
     pub(super) unused_segment: Option<u64>,
 }
 
@@ -57,7 +55,10 @@ fn scan(dir: &Path) -> io::Result<RecoveredLog> {
         }
         SegmentReader::open(dir, number, u64::MAX)
     };
-    let (mut last, mut unused) = (None, None);
+
+    // The newest segment may have no intact record yet. The log then ends in the previous one.
+    let mut last = None;
+    let mut unused = None;
     if let Some(&newest) = numbers.iter().max() {
         last = last_record(open(newest)?)?;
         unused = last.is_none().then_some(newest);
@@ -67,6 +68,8 @@ fn scan(dir: &Path) -> io::Result<RecoveredLog> {
         last =
             Some(previous.ok_or_else(|| damaged_error(unused - 1, "the file contains no record"))?);
     }
+
+    // Walk back to the segment that holds the first entry. Older files are spares.
     let mut files = SegmentFiles::default();
     if let Some(last) = &last {
         let indexes = last.summary().indexes();
@@ -88,14 +91,16 @@ fn scan(dir: &Path) -> io::Result<RecoveredLog> {
                 first_index: first,
                 end_offset: end,
             });
+
             if first <= indexes.start || indexes.is_empty() {
                 let older = numbers.iter().filter(|older| **older < number);
-                files.spare = older.map(|older| (*older, Instant::now())).collect();
+                files.spare = older.copied().map(SpareSegment::new).collect();
                 break;
             }
         }
         files.live.reverse();
     }
+
     let segments = Segments {
         dir: dir.to_owned(),
         files: Mutex::new(files),
@@ -107,9 +112,11 @@ fn scan(dir: &Path) -> io::Result<RecoveredLog> {
     })
 }
 
-/// The last whole record of a segment.
+/// Finds the last intact record of a segment. A damaged record that is followed by another is an error.
 fn last_record(mut reader: SegmentReader) -> io::Result<Option<LogRecordHeader>> {
-    let (mut last, mut offset, mut torn) = (None, 0, false);
+    let mut last = None;
+    let mut offset = 0;
+    let mut torn = false;
     while let Some(header) = reader.read_header(offset)? {
         torn = reader.read_body(&header)?.is_none();
         if torn {
@@ -118,6 +125,7 @@ fn last_record(mut reader: SegmentReader) -> io::Result<Option<LogRecordHeader>>
         offset = header.end_offset();
         last = Some(header);
     }
+
     if let Some(later) = reader.find_first_header(offset + PAGE_BYTES as u64..reader.end)? {
         let problem = format!("the record at byte {offset} is damaged, and it is not the last");
         return Err(damaged_error(later.segment, &problem));

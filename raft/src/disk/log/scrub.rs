@@ -11,7 +11,7 @@ use super::{
     LogStore, MAX_READ_BYTES,
     reader::SegmentReader,
     record::PAGE_BYTES,
-    segments::{Segment, Segments},
+    segments::{DamagedSegment, Segment, Segments},
 };
 use crate::{
     disk::{keys, throttle::ReadThrottle},
@@ -23,35 +23,41 @@ use crate::{
 };
 
 impl LogStore {
-    /// Damage in a segment that is still in use. Cheap.
+    /// Returns the known damage, if its segment is still in use. Cheap.
     pub(crate) fn damage(&self) -> Option<Damage> {
         let files = lock(&self.0.segments.files);
-        let (number, reason) = files.damaged.as_ref()?;
-        let is_live = files.live.iter().any(|segment| segment.number == *number);
-        is_live.then(|| Damage::new(DamageKind::Log, reason))
+        let damaged = files.damaged.as_ref()?;
+        let mut live = files.live.iter();
+        if !live.any(|segment| segment.number == damaged.number) {
+            return None;
+        }
+        Some(Damage::new(DamageKind::Log, &damaged.reason))
     }
 
     /// Reads every record from the disk, and marks the log if one is damaged. Blocks.
-    pub(crate) fn scrub(&self, meter: ReadThrottle<'_>) -> io::Result<()> {
+    pub(crate) fn scrub(&self, throttle: ReadThrottle<'_>) -> io::Result<()> {
         let segments = &self.0.segments;
         let live = lock(&segments.files).live.clone();
         let first = lock(&self.0.writer).first_index;
+
         // Newest first: the purge that removes the newest damage removes all of it.
         let mut next_segment_first = None;
         for segment in live.iter().rev() {
-            let verified = verify_segment(segments, segment, meter).and_then(|(end, next)| {
+            let verified = verify_segment(segments, segment, throttle).and_then(|end| {
                 let is_complete = match next_segment_first {
-                    None => end == segment.end_offset,
+                    None => end.offset == segment.end_offset,
                     Some(next_segment_first) => {
-                        next >= next_segment_first || next_segment_first <= first
+                        end.next_index >= next_segment_first || next_segment_first <= first
                     }
                 };
-                is_complete
-                    .then_some(())
-                    .ok_or_else(|| damaged_record_error(segment, end))
+                if !is_complete {
+                    return Err(damaged_record_error(segment, end.offset));
+                }
+                Ok(())
             });
+
             if let Err(error) = verified {
-                // A segment that was purged meanwhile may have been recycled, and so may all before it.
+                // A segment that was purged meanwhile may have been recycled, and so may all older ones.
                 let oldest = lock(&segments.files)
                     .live
                     .first()
@@ -67,7 +73,7 @@ impl LogStore {
         Ok(())
     }
 
-    /// Marks the log if `error`, from reading at entry `index`, says that it is damaged, and returns whether it does.
+    /// Marks the log as damaged if `error`, from a read at entry `index`, indicates damage. Returns whether it does.
     pub(crate) fn record_damage_at(&self, index: u64, error: &io::Error) -> bool {
         let index = index.max(lock(&self.0.writer).first_index);
         let live = lock(&self.0.segments.files).live.clone();
@@ -83,15 +89,18 @@ impl LogStore {
         let damaged = &mut lock(&self.0.segments.files).damaged;
         if damaged
             .as_ref()
-            .is_none_or(|(damaged_segment, _)| *damaged_segment < segment)
+            .is_none_or(|damaged| damaged.number < segment)
         {
             let file = keys::segment_file(segment);
-            *damaged = Some((segment, format!("{file} has an unreadable record")));
+            *damaged = Some(DamagedSegment {
+                number: segment,
+                reason: format!("{file} has an unreadable record"),
+            });
         }
         true
     }
 
-    /// The newest membership in the entries from `start` on. Only before Raft starts. Blocks.
+    /// The newest membership in the entries from `start` on. Call it only before Raft starts. Blocks.
     pub(crate) fn last_membership(&self, start: u64) -> io::Result<Option<Membership>> {
         let mut rest = lock(&self.0.writer).summary.indexes();
         rest.start = rest.start.max(start);
@@ -108,25 +117,37 @@ impl LogStore {
     }
 }
 
-/// Returns the offset behind the last record of `segment`, and the index behind its last entry.
+/// Where the intact records of a segment end.
+struct SegmentEnd {
+    /// Offset after the last record.
+    offset: u64,
+    /// Index after the last entry.
+    next_index: u64,
+}
+
+/// Verifies the records of `segment`, reading from the disk and not from the page cache.
 fn verify_segment(
     segments: &Segments,
     segment: &Segment,
-    meter: ReadThrottle<'_>,
-) -> io::Result<(u64, u64)> {
+    throttle: ReadThrottle<'_>,
+) -> io::Result<SegmentEnd> {
     let file = File::open(segments.path(segment.number))?;
     let evict = || rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
     evict()?;
+
     let mut reader = SegmentReader::open(&segments.dir, segment.number, segment.end_offset)?;
-    let (mut offset, mut next) = (0, segment.first_index);
+    let mut offset = 0;
+    let mut next_index = segment.first_index;
     while let Some(header) = reader.read_header(offset)? {
-        // It may be a write that a crash has torn; then nothing follows it, and no entry is missing.
+        // This may be a write that a crash has torn. Then nothing follows it, and no entry is missing.
         if reader.read_body(&header)?.is_none() {
             break;
         }
-        (offset, next) = (header.end_offset(), header.next);
-        meter(header.size())?;
+        offset = header.end_offset();
+        next_index = header.next;
+        throttle(header.size())?;
     }
+
     if offset == 0
         || reader
             .find_first_header(offset + PAGE_BYTES as u64..reader.end)?
@@ -134,8 +155,9 @@ fn verify_segment(
     {
         return Err(damaged_record_error(segment, offset));
     }
+
     evict()?;
-    Ok((offset, next))
+    Ok(SegmentEnd { offset, next_index })
 }
 
 fn damaged_record_error(segment: &Segment, offset: u64) -> io::Error {

@@ -32,7 +32,7 @@ use crate::{
     types::RaftEntry,
 };
 
-/// Bytes of a segment, unless a single record is longer. A start reads the newest one whole. Tests want many segments.
+/// Size of a segment, unless a single record is longer. Start-up reads the newest one completely. Tests use small ones to get many segments.
 pub(super) const SEGMENT_BYTES: u64 = if cfg!(test) || IS_SIMULATED {
     128 << 10
 } else {
@@ -40,7 +40,7 @@ pub(super) const SEGMENT_BYTES: u64 = if cfg!(test) || IS_SIMULATED {
 };
 /// Spare files that are worth keeping: as many as are filled between two snapshots.
 pub(super) const MAX_SPARES: usize = 32;
-/// A spare that is not needed for so long is removed: it still holds purged entries.
+/// A spare that stays unused for this long is removed, because it still holds purged entries.
 const MAX_SPARE_AGE: Duration = Duration::from_secs(300);
 /// With fewer free bytes on the disk no spares are kept.
 const MIN_FREE_BYTES_FOR_SPARES: u64 = 4 << 30;
@@ -53,21 +53,45 @@ pub(super) struct Segment {
     pub(super) number: u64,
     /// Index of its first entry.
     pub(super) first_index: u64,
-    /// No record lies behind this offset.
+    /// No record lies after this offset.
     pub(super) end_offset: u64,
 }
 
-/// The files there are.
+/// A segment in which damage was found; see `scrub.rs`.
+#[derive(Debug)]
+pub(super) struct DamagedSegment {
+    pub(super) number: u64,
+    pub(super) reason: String,
+}
+
+/// A fully purged segment whose file is kept for recycling.
+#[derive(Debug)]
+pub(super) struct SpareSegment {
+    number: u64,
+    /// When it became a spare.
+    since: Instant,
+}
+
+impl SpareSegment {
+    pub(super) fn new(number: u64) -> Self {
+        Self {
+            number,
+            since: Instant::now(),
+        }
+    }
+}
+
+/// The segment files in a log's directory.
 #[derive(Debug, Default)]
 pub(super) struct SegmentFiles {
     /// Oldest first.
     pub(super) live: Vec<Segment>,
-    /// Numbers of the segments that hold nothing any longer, and since when; oldest first.
-    pub(super) spare: VecDeque<(u64, Instant)>,
-    /// Bytes used up by other things than entries since it was last taken.
+    /// Oldest first.
+    pub(super) spare: VecDeque<SpareSegment>,
+    /// Bytes used by headers, padding and unused segment ends since the last append reset this counter.
     pub(super) overhead_bytes: u64,
-    /// The newest segment that was found damaged, and why; see `scrub.rs`.
-    pub(super) damaged: Option<(u64, String)>,
+    /// The newest segment that was found damaged.
+    pub(super) damaged: Option<DamagedSegment>,
 }
 
 /// A log's directory.
@@ -83,7 +107,7 @@ impl Segments {
         self.dir.join(keys::segment_file(number))
     }
 
-    /// The first of the durable entries `indexes`: as many as fit in `max_bytes` and lie in one segment, but at least one. Blocks.
+    /// Reads a prefix of the durable entries `indexes`: as many as fit in `max_bytes` and lie in one segment, but at least one. Blocks.
     pub(super) fn read(
         &self,
         mut indexes: Range<u64>,
@@ -113,7 +137,7 @@ impl Segments {
         live.sum::<u64>() + files.spare.len() as u64 * SEGMENT_BYTES
     }
 
-    /// How many spares the disk has room for. Blocks.
+    /// How many spares to keep, given the free disk space. Blocks.
     pub(super) fn max_spares(&self) -> io::Result<usize> {
         let disk = rustix::fs::statvfs(&self.dir)?;
         let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
@@ -124,31 +148,32 @@ impl Segments {
         })
     }
 
-    /// Removes spares that are old, or more than `keep`. Blocks.
+    /// Removes spares that are too old or exceed `max_spares`. Blocks.
     pub(super) fn remove_spares(&self, max_spares: usize) -> io::Result<()> {
         let surplus = || {
             let mut files = lock(&self.files);
-            let is_old = files.spare.front()?.1.elapsed() > MAX_SPARE_AGE;
+            let is_old = files.spare.front()?.since.elapsed() > MAX_SPARE_AGE;
             if is_old || files.spare.len() > max_spares {
                 files.spare.pop_front()
             } else {
                 None
             }
         };
-        std::iter::from_fn(surplus).try_for_each(|(number, _)| fs::remove_file(self.path(number)))
+        std::iter::from_fn(surplus).try_for_each(|spare| fs::remove_file(self.path(spare.number)))
     }
 
-    /// Opens segment `number` for writing, with its room allocated and its name durable.
+    /// Opens segment `number` for writing, with its space preallocated and its name durable.
     fn open(&self, number: u64) -> io::Result<File> {
         let file = File::options()
             .write(true)
             .create(true)
             .truncate(false)
             .open(self.path(number))?;
-        // Both are about speed only, and not every file system has them.
+
+        // Preallocation and direct I/O only improve speed, and not every file system supports them.
         for outcome in [
             match file.metadata()?.len() {
-                // XFS would want free room even for what is allocated.
+                // XFS would require free space even for blocks that are already allocated.
                 SEGMENT_BYTES.. => Ok(()),
                 _ => rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, SEGMENT_BYTES),
             },
@@ -159,15 +184,16 @@ impl Segments {
                 Err(error) => return Err(error.into()),
             }
         }
+
         File::open(&self.dir)?.sync_all()?;
         Ok(file)
     }
 
-    /// Makes segment `number`, of a spare if there is one: overwriting changes no metadata, which a sync would have to wait for.
+    /// Creates segment `number`, recycling a spare if there is one: overwriting changes no metadata, which a sync would have to wait for.
     fn create(&self, number: u64) -> io::Result<File> {
         let spare = lock(&self.files).spare.pop_front();
-        if let Some((spare, _)) = spare {
-            fs::rename(self.path(spare), self.path(number))?;
+        if let Some(spare) = spare {
+            fs::rename(self.path(spare.number), self.path(number))?;
             fail::point("segment-recycled");
         }
         let file = self.open(number)?;
@@ -187,11 +213,13 @@ pub(super) struct Appender {
 }
 
 impl Appender {
-    /// Goes on behind `last`, the last whole record or [`LogRecordHeader::origin`].
+    /// Continues the log after `last`, which is the last intact record or [`LogRecordHeader::origin`].
     pub(super) fn open(segments: Arc<Segments>, last: LogRecordHeader) -> io::Result<Self> {
-        let file = (last.segment > 0)
-            .then(|| segments.open(last.segment))
-            .transpose()?;
+        let file = if last.segment > 0 {
+            Some(segments.open(last.segment)?)
+        } else {
+            None
+        };
         Ok(Self {
             segments,
             file,
@@ -200,28 +228,32 @@ impl Appender {
         })
     }
 
-    /// Writes one record, not synced: contiguous `entries`, after which the log is as `after` says.
+    /// Writes one record without syncing it. `entries` must be contiguous; `summary` describes the log after them.
     pub(super) fn write(&mut self, entries: &[RaftEntry], summary: &LogSummary) -> io::Result<()> {
         let mut record = LogRecord::new(&self.last_header, entries, summary)?;
         let header = &mut record.header;
         let mut overhead = header.size() as u64 - u64::from(header.length);
+
+        // Start a new segment if the current one is full or damaged, or the entries do not continue it.
         let damaged = lock(&self.segments.files)
             .damaged
             .as_ref()
-            .map(|damage| damage.0);
+            .map(|damaged| damaged.number);
         let fits = header.end_offset() <= SEGMENT_BYTES && damaged != Some(header.segment);
         let file = match self.file.take() {
             Some(file) if header.first == self.last_header.next && fits => file,
             previous_file => {
                 overhead +=
                     previous_file.map_or(0, |_| SEGMENT_BYTES.saturating_sub(header.offset));
-                (header.segment, header.offset) = (header.segment + 1, 0);
+                header.segment += 1;
+                header.offset = 0;
                 self.segments.create(header.segment)?
             }
         };
+
         let bytes = record.encode(&mut self.buffer)?;
         match file.write_all_at(bytes, record.header.offset) {
-            // Direct I/O wants larger units than pages on this disk.
+            // On this disk direct I/O requires larger units than pages, so fall back to buffered I/O.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 rustix::fs::fcntl_setfl(&file, OFlags::empty())?;
                 file.write_all_at(bytes, record.header.offset)?;
@@ -231,12 +263,12 @@ impl Appender {
         if self.buffer.len() > MAX_RETAINED_BUFFER_BYTES {
             self.buffer = Vec::new();
         }
-        (self.file, self.last_header) = (Some(file), record.header);
-        let (number, first, end) = (
-            self.last_header.segment,
-            self.last_header.first,
-            self.last_header.end_offset(),
-        );
+
+        self.file = Some(file);
+        self.last_header = record.header;
+        let number = self.last_header.segment;
+        let first = self.last_header.first;
+        let end = self.last_header.end_offset();
         let mut files = lock(&self.segments.files);
         files.overhead_bytes += overhead;
         match files.live.last_mut() {
@@ -250,7 +282,7 @@ impl Appender {
         Ok(())
     }
 
-    /// Makes what was written durable; segments that it has purged become spares.
+    /// Syncs the written records. Segments that they have fully purged become spares.
     pub(super) fn sync(&mut self) -> io::Result<()> {
         self.file.as_ref().map_or(Ok(()), File::sync_data)?;
         let first = self.last_header.summary().indexes().start;
@@ -262,7 +294,7 @@ impl Appender {
             fail::point("purge-synced");
             spare.extend(
                 live.drain(..first_needed)
-                    .map(|segment| (segment.number, Instant::now())),
+                    .map(|segment| SpareSegment::new(segment.number)),
             );
         }
         Ok(())

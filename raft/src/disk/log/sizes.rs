@@ -1,19 +1,26 @@
-//! How many bytes of log lie between two entries, roughly: for deciding when to take a snapshot and how much log to keep.
+//! Estimates how many bytes of log lie between two entries, to decide when to take a snapshot and how much log to keep.
 //!
-//! In: the size of every entry appended. Out: sums, exact to about [`MARK_INTERVAL_BYTES`]. What was there before this start is spread
-//! evenly over its entries.
+//! In: the size of every appended entry. Out: sums, accurate to about [`MARK_INTERVAL_BYTES`]. The bytes that existed at start-up are spread evenly over their entries.
 
 use std::collections::VecDeque;
 
-/// A mark is kept for every so many bytes.
+/// Bytes of log between two marks.
 const MARK_INTERVAL_BYTES: u64 = 1 << 20;
+
+/// The running total at one entry.
+#[derive(Debug)]
+struct Mark {
+    index: u64,
+    /// Bytes up to and including that entry.
+    total: u64,
+}
 
 /// Running total of bytes, with marks to find the total at an earlier entry.
 #[derive(Debug, Default)]
 pub(super) struct LogSizeIndex {
     total_bytes: u64,
-    /// (index, total up to and including it), both ascending.
-    marks: VecDeque<(u64, u64)>,
+    /// In ascending order of both index and total.
+    marks: VecDeque<Mark>,
 }
 
 impl LogSizeIndex {
@@ -21,7 +28,16 @@ impl LogSizeIndex {
     pub(super) fn new(first: u64, last: u64, bytes: u64) -> Self {
         let before = first.saturating_sub(1);
         let marks = if last > before {
-            VecDeque::from([(before, 0), (last, bytes)])
+            VecDeque::from([
+                Mark {
+                    index: before,
+                    total: 0,
+                },
+                Mark {
+                    index: last,
+                    total: bytes,
+                },
+            ])
         } else {
             VecDeque::new()
         };
@@ -33,51 +49,56 @@ impl LogSizeIndex {
 
     pub(super) fn append(&mut self, index: u64, bytes: u64) {
         if self.marks.is_empty() {
-            self.marks
-                .push_back((index.saturating_sub(1), self.total_bytes));
+            self.marks.push_back(Mark {
+                index: index.saturating_sub(1),
+                total: self.total_bytes,
+            });
         }
         self.total_bytes += bytes;
-        let marked = self.marks.back().map_or(0, |(_, total)| *total);
+        let marked = self.marks.back().map_or(0, |mark| mark.total);
         if self.total_bytes - marked >= MARK_INTERVAL_BYTES {
-            self.marks.push_back((index, self.total_bytes));
+            self.marks.push_back(Mark {
+                index,
+                total: self.total_bytes,
+            });
         }
     }
 
     pub(super) fn truncate_after(&mut self, last: u64) {
         let total = self.total_at(last);
-        while self.marks.back().is_some_and(|(index, _)| *index > last) {
+        while self.marks.back().is_some_and(|mark| mark.index > last) {
             self.marks.pop_back();
         }
         self.total_bytes = total;
-        if self.marks.back().is_some_and(|(_, marked)| *marked < total) {
-            self.marks.push_back((last, total));
+        if self.marks.back().is_some_and(|mark| mark.total < total) {
+            self.marks.push_back(Mark { index: last, total });
         }
     }
 
     pub(super) fn purge(&mut self, upto: u64) {
         let total = self.total_at(upto);
-        while self.marks.front().is_some_and(|(index, _)| *index <= upto) {
+        while self.marks.front().is_some_and(|mark| mark.index <= upto) {
             self.marks.pop_front();
         }
-        self.marks.push_front((upto, total));
+        self.marks.push_front(Mark { index: upto, total });
     }
 
-    /// Total up to and including entry `index`.
+    /// The total up to and including entry `index`, interpolated between marks.
     fn total_at(&self, index: u64) -> u64 {
-        let after = self.marks.partition_point(|(marked, _)| *marked <= index);
+        let after = self.marks.partition_point(|mark| mark.index <= index);
         let before = after
             .checked_sub(1)
             .and_then(|position| self.marks.get(position));
         match (before, self.marks.get(after)) {
-            (None, first) => first.map_or(self.total_bytes, |(_, total)| *total),
-            // Behind the last mark there is less than a step.
-            (Some((_, total)), None) => *total,
-            (Some((low_index, low_total)), Some((high_index, high_total))) => {
-                low_total
+            (None, first) => first.map_or(self.total_bytes, |mark| mark.total),
+            // Less than `MARK_INTERVAL_BYTES` lies after the last mark.
+            (Some(last), None) => last.total,
+            (Some(low), Some(high)) => {
+                low.total
                     + mul_div_ceil(
-                        high_total - low_total,
-                        index - low_index,
-                        high_index - low_index,
+                        high.total - low.total,
+                        index - low.index,
+                        high.index - low.index,
                     )
             }
         }
@@ -88,31 +109,29 @@ impl LogSizeIndex {
         self.total_bytes.saturating_sub(self.total_at(index))
     }
 
-    /// The lowest index after which there are at most `bytes`, rounded up to a mark.
+    /// The lowest index after which there are at most `bytes`, interpolated between marks and rounded up.
     pub(super) fn purge_index_for_size(&self, bytes: u64) -> u64 {
         let from = self.total_bytes.saturating_sub(bytes);
-        let position = self.marks.partition_point(|(_, total)| *total < from);
-        match (
-            position
-                .checked_sub(1)
-                .and_then(|position| self.marks.get(position)),
-            self.marks.get(position),
-        ) {
-            (_, None) => self.marks.back().map_or(0, |(index, _)| *index),
+        let after = self.marks.partition_point(|mark| mark.total < from);
+        let before = after
+            .checked_sub(1)
+            .and_then(|position| self.marks.get(position));
+        match (before, self.marks.get(after)) {
+            (_, None) => self.marks.back().map_or(0, |mark| mark.index),
             (None, Some(_)) => 0,
-            (Some((low_index, low_total)), Some((high_index, high_total))) => {
-                low_index
+            (Some(low), Some(high)) => {
+                low.index
                     + mul_div_ceil(
-                        high_index - low_index,
-                        from - low_total,
-                        high_total - low_total,
+                        high.index - low.index,
+                        from - low.total,
+                        high.total - low.total,
                     )
             }
         }
     }
 }
 
-/// `whole × part / of`, rounded up.
+/// `value × numerator / denominator`, rounded up.
 fn mul_div_ceil(value: u64, numerator: u64, denominator: u64) -> u64 {
     let exact =
         (u128::from(value) * u128::from(numerator)).div_ceil(u128::from(denominator.max(1)));
@@ -138,7 +157,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against the plain sum over every entry.
+        /// Compares the estimates with the exact sum over every entry.
         #[test]
         fn sums_are_right_to_a_step(
             entries in proptest::collection::vec(0u64..3 << 20, 1..60),

@@ -60,8 +60,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(self.vote())
     }
 
-    /// For replication. An error would stop the node; without entries openraft sends a heartbeat and asks again, until the damaged
-    /// segment is purged or another node leads.
+    /// Reads entries for replication. Damage yields no entries, because an error would stop the node: openraft then sends a heartbeat and retries, until the damaged segment is purged or another node leads.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
@@ -73,14 +72,15 @@ impl RaftLogReader<TypeConfig> for LogStore {
         }
     }
 
-    /// At a start. openraft's own search would hand each of a hundred reads to another thread, and wait for its turn each time.
+    /// Called at start-up. openraft's default search would hand each of a hundred reads to another thread, and wait to be scheduled each time.
     async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
-        let (log, (first, last)) = (self.clone(), range.into_inner());
+        let log = self.clone();
+        let (first, last) = range.into_inner();
         let search = spawn_blocking(move || log.last_of_each_leader(first, last));
         search.await.map_err(io::Error::other)?
     }
 
-    /// In chunks, so that applying a long range does not hold all of it in memory.
+    /// Reads in chunks, so that applying a long range does not hold all of it in memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

@@ -1,4 +1,4 @@
-//! Measures how long the log's syncs take; `health` judges by it.
+//! Measures how long the log's syncs take, as an input to `health`.
 
 use crate::process::runtime::Instant;
 use std::{
@@ -7,21 +7,21 @@ use std::{
     time::Duration,
 };
 
-/// Seconds over which syncs are judged.
+/// Length of the window over which the median is computed.
 const WINDOW_SECONDS: usize = 10;
 
-/// Syncs that a judgement needs.
+/// With fewer syncs in the window, there is no median.
 const MIN_SAMPLES: u32 = 5;
 
-/// Powers of two of microseconds.
+/// Number of histogram buckets. Their bounds are powers of two, in microseconds.
 const BUCKET_COUNT: usize = 32;
 
-/// Times of syncs, written by the thread that syncs and read once a second.
+/// Histogram of sync durations, written by the flusher thread and read once a second.
 #[derive(Debug)]
 pub(crate) struct SyncTimes {
     start: Instant,
     counts: [AtomicU32; BUCKET_COUNT],
-    /// Microseconds from `start` to the begin of the sync that runs, plus one; 0: none runs.
+    /// Microseconds from `start` to the beginning of the sync in flight, plus one; 0: there is none.
     in_flight_since_us: AtomicU64,
 }
 
@@ -39,7 +39,7 @@ pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Size `i` holds times above 2^(i-1) µs and not above 2^i µs.
+/// Bucket `i` holds durations above 2^(i-1) µs and not above 2^i µs.
 fn bucket_index(time_us: u64) -> usize {
     let bits = u64::BITS - time_us.saturating_sub(1).leading_zeros();
     usize::try_from(bits).map_or(BUCKET_COUNT - 1, |bits| bits.min(BUCKET_COUNT - 1))
@@ -58,7 +58,7 @@ impl SyncTimes {
         }
     }
 
-    /// Age of the sync that runs, microseconds; 0: none does.
+    /// Age of the sync in flight, in microseconds; 0: there is none.
     pub(crate) fn in_flight_us(&self) -> u64 {
         match self.in_flight_since_us.load(Ordering::Relaxed) {
             0 => 0,
@@ -66,7 +66,7 @@ impl SyncTimes {
         }
     }
 
-    /// What has ended since the last call.
+    /// Returns and resets the counts of the syncs that finished since the last call.
     fn take_counts(&self) -> [u32; BUCKET_COUNT] {
         let mut counts = [0; BUCKET_COUNT];
         for (slot, count) in counts.iter_mut().zip(&self.counts) {
@@ -76,17 +76,18 @@ impl SyncTimes {
     }
 }
 
-/// The last seconds' syncs.
+/// One histogram for each of the last [`WINDOW_SECONDS`] seconds.
 #[derive(Debug, Default)]
 pub(crate) struct SyncWindow(VecDeque<[u32; BUCKET_COUNT]>);
 
 impl SyncWindow {
-    /// Takes another second in; gives the median, as a power of two of microseconds, if there were enough.
+    /// Advances the window by one second. Returns the median in microseconds, as a power of two, if there are enough samples.
     pub(crate) fn advance_and_median_us(&mut self, times: &SyncTimes) -> Option<u64> {
         self.0.push_back(times.take_counts());
         while self.0.len() > WINDOW_SECONDS {
             self.0.pop_front();
         }
+
         let mut sums = [0u32; BUCKET_COUNT];
         for second in &self.0 {
             for (sum, count) in sums.iter_mut().zip(second) {
@@ -99,6 +100,7 @@ impl SyncWindow {
         if total < MIN_SAMPLES {
             return None;
         }
+
         let mut cumulative = 0;
         for (power, sum) in sums.iter().enumerate() {
             cumulative += sum;
@@ -116,7 +118,8 @@ mod tests {
 
     #[test]
     fn the_median_of_the_last_seconds() {
-        let (times, mut window) = (SyncTimes::default(), SyncWindow::default());
+        let times = SyncTimes::default();
+        let mut window = SyncWindow::default();
         assert_eq!(
             window.advance_and_median_us(&times),
             None,

@@ -8,7 +8,7 @@ use crate::types::RaftEntry;
 
 /// Bytes of recent entries kept in memory: replication and apply normally never touch the disk.
 pub(super) const TAIL_BYTES: usize = 8 << 20;
-/// The same while little is written.
+/// The tail's size limit while the write load is low.
 pub(super) const QUIET_TAIL_BYTES: usize = 256 << 10;
 
 /// The newest entries, contiguous up to the last.
@@ -32,7 +32,7 @@ impl LogTail {
         }
     }
 
-    /// Memory of the entries, roughly.
+    /// Approximate memory of the entries.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -41,7 +41,7 @@ impl LogTail {
         self.entries.make_contiguous()
     }
 
-    /// Lets go of what is more than `bytes`, as far as it is on the disk.
+    /// Evicts the oldest entries until at most `bytes` remain. The last entry and those after `durable` always stay.
     pub(super) fn shrink(&mut self, bytes: usize, durable: Option<u64>) {
         while self.bytes > bytes
             && self.entries.len() > 1

@@ -1,11 +1,8 @@
 //! A second, independent lower bound of what the log had made durable.
 //!
-//! In: the number of the last change, after every sync. Out: the same number at the next start, when it can be compared
-//! with what was recovered: fewer changes than the witness saw synced means that acknowledged data is gone.
+//! In: the number of the last change, after every sync. Out: the same number at the next start, to compare with the recovered log: if that has fewer changes, acknowledged data is gone.
 //!
-//! The log alone cannot tell a torn tail (never acknowledged, fine to cut) from a damaged tail: a zeroed last record
-//! looks like none. The witness is written *after* the sync and never synced itself, so after a loss of power it
-//! may be older than the log, never newer: a bound from below is all it claims.
+//! The log alone cannot distinguish a torn tail (never acknowledged, safe to discard) from a damaged tail: a zeroed last record looks like no record. The witness is written *after* the sync and never synced itself, so after a power failure it may be older than the log, but never newer. It is only a lower bound.
 //!
 //! Layout, 24 bytes: `magic 8 | changes u64 BE | crc32c u32 BE over the first 16 | zero 4`.
 
@@ -27,10 +24,10 @@ const WITNESS_BYTES: usize = 24;
 pub(super) struct Witness(File);
 
 impl Witness {
-    /// Opens the witness of the log in `dir`, in which `found` changes were recovered.
+    /// Opens the witness of the log in `dir`. `recovered` is the number of changes found in that log.
     ///
     /// # Errors
-    /// `Damaged` if more than those were synced.
+    /// `Damaged` if more changes than that were synced.
     pub(super) fn open(dir: &Path, recovered: u64) -> Result<Self, OpenError> {
         let unreadable = |source| OpenError::Read {
             path: dir.to_owned(),
@@ -43,6 +40,7 @@ impl Witness {
             .truncate(false)
             .open(dir.join(WITNESS_FILE))
             .map_err(unreadable)?;
+
         let mut bytes = Vec::with_capacity(WITNESS_BYTES);
         let read = (&file).take(WITNESS_BYTES as u64).read_to_end(&mut bytes);
         read.map_err(unreadable)?;
@@ -50,19 +48,20 @@ impl Witness {
             Some(synced) => check_no_lost_writes(dir, synced, recovered)?,
             None => tracing::warn!(
                 path = %dir.display(),
-                "the log's witness file is damaged; cannot verify that the end of the log is complete"
+                "the log's witness file is damaged; cannot verify that the end of the log is \
+                 complete"
             ),
         }
         Ok(Self(file))
     }
 
-    /// Records that so many `changes` are durable. Call it only after the sync.
+    /// Records the number of durable `changes`. Call it only after the sync.
     pub(super) fn record(&self, changes: u64) -> io::Result<()> {
         self.0.write_all_at(&encode(changes), 0)
     }
 }
 
-/// As [`Witness::open`], without creating or changing the file. One that cannot be read proves nothing.
+/// Checks like [`Witness::open`], without creating or changing the file. An unreadable witness proves nothing.
 pub(super) fn check(dir: &Path, recovered: u64) -> Result<(), OpenError> {
     let mut bytes = Vec::with_capacity(WITNESS_BYTES);
     let file = File::open(dir.join(WITNESS_FILE));
@@ -89,7 +88,7 @@ fn encode(changes: u64) -> Vec<u8> {
     bytes
 }
 
-/// How many changes were durable at least: none, if the file is new. `None`: it is damaged, which proves nothing about the log.
+/// Returns the lower bound of durable changes: 0 if the file is new, `None` if it is damaged, which proves nothing about the log.
 fn decode(bytes: &[u8]) -> Option<u64> {
     if bytes.is_empty() {
         return Some(0);

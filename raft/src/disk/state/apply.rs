@@ -5,10 +5,8 @@
 //! Invariants
 //! - Same state and same entry give the same changes and the same outcome on every node: no clock, no randomness.
 //! - Within one batch a command sees what the commands before it changed.
-//! - No request is applied twice. An id that is remembered changes nothing and gets the first outcome and answer; where a copy of it
-//!   may be forgotten, the command is refused. Both depend on log indexes alone, so that removing what is forgotten (`outcomes.rs`) can
-//!   be late on one node without making a difference.
-//! - A command made for data that a restore has replaced since changes nothing.
+//! - No request is applied twice. A duplicate request id changes nothing and gets the original outcome and response. If the record of an earlier copy may have expired, the command is refused. Both depend on log indexes alone, so one node can delete expired records (`idempotency.rs`) later than another without any difference.
+//! - A command that was built for data which a restore has since replaced changes nothing.
 //!
 //! Source: Ongaro's dissertation §3.6.3 (state machine safety), §6.3 (linearizable semantics by request ids).
 
@@ -26,8 +24,7 @@ use crate::{
     },
 };
 
-/// A command is remembered until this many log entries have followed it. Part of the replicated behaviour: every node must
-/// forget at the same index.
+/// A command's idempotency record expires when this many log entries have followed it. This is replicated behavior: it must expire at the same index on every node.
 pub(crate) const IDEMPOTENCY_WINDOW_ENTRIES: u64 = 900_000;
 
 /// Never iterated over, so its seed makes no difference between nodes.
@@ -37,11 +34,11 @@ type HashMap<K, V> = std::collections::HashMap<K, V, DefaultHashBuilder>;
 pub(crate) trait ApplyView {
     /// Log index of the last write to `key` in `family`; `None`: nothing is stored there.
     fn mod_index(&self, family: &'static str, key: &[u8]) -> io::Result<Option<u64>>;
-    /// How many restores there have been: says which family is live.
+    /// The number of restores so far, which determines the live family.
     fn restore_count(&self) -> u64;
     /// The restore in progress.
     fn staging(&self) -> io::Result<Option<StagedRestore>>;
-    /// What a repetition of the last command with this request id gets; it may be due to be forgotten.
+    /// The result to return for a duplicate of the last command with this request id. The record may already have expired.
     fn idempotency_record(&self, request_id: &[u8; 16]) -> io::Result<Option<Applied>>;
 }
 
@@ -62,21 +59,21 @@ pub(crate) enum StateChange {
     Clear {
         family: &'static str,
     },
-    /// Records how far the restore in progress is; `None`: there is none.
+    /// Records the progress of the restore in flight; `None`: there is none.
     Staging(Option<StagedRestore>),
-    /// The live family is another one from here on.
+    /// Commits a restore: the other family is live from here on.
     Restored {
         restores: u64,
         id: [u8; 16],
     },
-    /// `applied`: what repetitions of the request get.
+    /// Stores `applied` as the result for duplicates of the request.
     RecordIdempotency {
         request_id: [u8; 16],
         applied: Applied,
     },
 }
 
-/// What a batch of entries changes.
+/// The changes of a batch of entries.
 #[derive(Default)]
 pub(crate) struct BatchChanges {
     pub(crate) list: Vec<StateChange>,
@@ -84,9 +81,9 @@ pub(crate) struct BatchChanges {
     pub(crate) applied: Option<LogId>,
     /// The last membership in the batch.
     pub(crate) membership: Option<StoredMembership>,
-    /// Puts in the batch, answers that go with them, and what its commands say was lost.
+    /// Puts in the batch, plus its stored responses, plus the `lost_puts` that its commands report.
     pub(crate) puts: u64,
-    /// What the count of puts is at least, after the batch.
+    /// Lower bound of the put count after the batch, set by a restore.
     pub(crate) min_put_count: u64,
     /// Indexes of the commands that had no effect.
     pub(crate) no_effect_indexes: Vec<u64>,
@@ -96,16 +93,17 @@ pub(crate) struct BatchChanges {
     idempotency_records: HashMap<[u8; 16], Applied>,
 }
 
-/// What the batch has changed in one family.
+/// The batch's changes to one family, which later commands in the batch must see.
 #[derive(Default)]
 struct FamilyOverlay {
-    /// Nothing of what was there before the batch is left.
+    /// The family was cleared, so rows from before the batch are ignored.
     cleared: bool,
+    /// `mod_index` of each changed key; `None`: deleted.
     keys: HashMap<Bytes, Option<u64>>,
 }
 
 impl BatchChanges {
-    /// With room for what so many entries usually change in family `live`: a table that grows hashes its long keys again.
+    /// Reserves space for the typical changes of `entries` entries in family `live`, because a growing table rehashes its long keys.
     pub(crate) fn with_capacity(entries: usize, live: &'static str) -> Self {
         let mut changes = Self::default();
         changes.list.reserve(4 * entries);
@@ -115,7 +113,7 @@ impl BatchChanges {
         changes
     }
 
-    /// Takes the entry with this id into account that carries no command, or before one is applied.
+    /// Records `id` as the batch's last entry. Call it for every entry, with or without a command.
     pub(crate) fn set_applied(&mut self, id: LogId) {
         self.applied = Some(id);
     }
@@ -128,22 +126,25 @@ impl BatchChanges {
         command: Command,
     ) -> io::Result<Applied> {
         self.count_puts(command.lost_puts);
+
         let request_id = command.request_id;
         let has_request_id = request_id != [0; 16];
         if has_request_id {
             if let Some(original) = self.idempotency_record(view, index, &request_id)? {
                 return Ok(original);
             }
-            // Every copy has come behind `seen_at`, so that one which is forgotten here may have been applied.
+            // All copies of the request follow `seen_at`. If that is outside the window, a copy may have been applied and its record expired.
             if is_outside_idempotency_window(command.seen_at, index) {
                 return Ok(first_result(index, ApplyOutcome::Expired));
             }
         }
+
         let restores = self.restore_count(view);
         if command.restores != restores && command.restore_step().is_none() {
-            // Not remembered: the same request may come again, made for the new data.
+            // No idempotency record: the same request may be proposed again, built for the new data.
             return Ok(first_result(index, ApplyOutcome::Superseded));
         }
+
         let applied = first_result(index, self.evaluate_checks(view, restores, &command.ops)?);
         let mut response = Bytes::new();
         if applied.is_applied() {
@@ -153,6 +154,7 @@ impl BatchChanges {
                 self.apply_op(view, index, op)?;
             }
         }
+
         if has_request_id {
             let original = Applied {
                 first_answer: Some(response),
@@ -175,7 +177,7 @@ impl BatchChanges {
         }
     }
 
-    /// Ids of the batch's requests in log order, with what repetitions of them get.
+    /// The batch's request ids in log order, each with the result for its duplicates.
     pub(crate) fn new_idempotency_records(&self) -> impl Iterator<Item = (&[u8; 16], &Applied)> {
         self.list.iter().filter_map(|change| {
             let StateChange::RecordIdempotency {
@@ -189,7 +191,7 @@ impl BatchChanges {
         })
     }
 
-    /// Whether the other family is the live one after the batch so far.
+    /// Whether the batch so far has committed a restore, which switches the live family.
     pub(crate) fn has_restore(&self) -> bool {
         self.restore_count.is_some()
     }
@@ -276,7 +278,7 @@ impl BatchChanges {
         });
     }
 
-    /// Carries out a step that fits.
+    /// Executes a step that [`is_step_valid`] has accepted.
     fn apply_restore_step(
         &mut self,
         view: &impl ApplyView,
@@ -285,6 +287,7 @@ impl BatchChanges {
     ) -> io::Result<()> {
         let restores = self.restore_count(view);
         let family = keys::staging_family_after(restores);
+
         match step {
             RestoreStep::Begin { id } => {
                 let cleared = FamilyOverlay {
@@ -341,7 +344,7 @@ impl BatchChanges {
     }
 }
 
-/// What became of the command at `index`, which repeats none.
+/// The result of the command at `index`, which is not a duplicate.
 fn first_result(index: u64, outcome: ApplyOutcome) -> Applied {
     Applied {
         index,
@@ -350,12 +353,12 @@ fn first_result(index: u64, outcome: ApplyOutcome) -> Applied {
     }
 }
 
-/// Whether the entry at `index` knows nothing any more of the command at index `first`.
+/// Whether the record of the command at `original_index` has expired for the entry at `index`.
 pub(super) fn is_outside_idempotency_window(original_index: u64, index: u64) -> bool {
     index.saturating_sub(original_index) >= IDEMPOTENCY_WINDOW_ENTRIES
 }
 
-/// Whether `step` may be carried out on what is staged.
+/// Whether `step` may be executed, given the `staged` restore.
 fn is_step_valid(step: &RestoreStep, staged: Option<&StagedRestore>) -> bool {
     match step {
         RestoreStep::Begin { .. } => true,

@@ -1,10 +1,6 @@
 //! Background threads that close or compact databases.
 //!
-//! In: work. Out: a thread for each, and an end of all of them.
-//!
-//! Invariant
-//! - Who has closed or dropped a state has waited for them, and none starts later: a process that ends in the ordinary way under a
-//!   thread that is in RocksDB ends by SIGABRT, since RocksDB's own static objects go first.
+//! Invariant: closing or dropping a state joins these threads, and none starts afterwards. A process that exits normally while a thread is inside RocksDB dies with SIGABRT, because RocksDB's static objects are destroyed first.
 
 use std::{
     io,
@@ -15,13 +11,13 @@ use std::{
 
 use crate::process::{IS_SIMULATED, lock};
 
-/// Readers of a replaced database may be slow; then its thread goes on alone.
+/// Readers of a replaced database may be slow. After this timeout its thread is detached.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The helpers of one state.
+/// The background threads of one state.
 #[derive(Debug)]
 pub(super) struct BackgroundThreads {
-    /// `None` once they are to end.
+    /// `None` once [`BackgroundThreads::join_all`] has been called.
     threads: Mutex<Option<Vec<JoinHandle<()>>>>,
 }
 
@@ -34,16 +30,19 @@ impl Default for BackgroundThreads {
 }
 
 impl BackgroundThreads {
-    /// Does `work` on a thread called `name`, or here when the state is gone.
+    /// Runs `work` on a thread called `name`. Runs it inline if the state is closed, or in the simulation.
     ///
     /// # Errors
-    /// When there can be no more threads.
+    /// When the thread cannot be spawned.
     pub(super) fn spawn(&self, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let mut threads = lock(&self.threads);
-        let Some(running) = threads.as_mut().filter(|_| !IS_SIMULATED) else {
-            drop(threads);
-            work();
-            return Ok(());
+        let running = match threads.as_mut() {
+            Some(running) if !IS_SIMULATED => running,
+            Some(_) | None => {
+                drop(threads);
+                work();
+                return Ok(());
+            }
         };
         running.retain(|thread| !thread.is_finished());
         running.push(
@@ -54,7 +53,7 @@ impl BackgroundThreads {
         Ok(())
     }
 
-    /// Waits until all have ended, a few seconds at most. Not to be called by one of them.
+    /// Joins all threads, waiting at most [`JOIN_TIMEOUT`]. Must not be called from one of them.
     pub(super) fn join_all(&self) {
         let Some(threads) = lock(&self.threads).take() else {
             return;

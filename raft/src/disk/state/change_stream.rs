@@ -4,8 +4,7 @@
 //! rows are complete.
 //!
 //! Invariants
-//! - The range counts only if it ends at the applied index. Version 0.1.0 applies entries without extending it, so it begins anew
-//!   after that version has run, here or on the node that sent a snapshot.
+//! - The range is valid only if it ends at the applied index. Version 0.1.0 applies entries without extending it, so it restarts after that version has run, here or on the node that sent a snapshot.
 //! - Rows are removed in the batch that moves the range's start past them.
 //! - Entries are used only from a log that holds the applied entry, so all of them are committed.
 
@@ -38,10 +37,10 @@ use crate::{
     },
 };
 
-/// What an entry counts for besides its command, bytes.
+/// Bytes charged for each entry in addition to its command.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 
-/// Adds what the stream needs to `batch`, which moves the state from `old` to `new`. `purged`: the last index that the log has dropped.
+/// Adds the stream's tracking rows to `batch`, which moves the state from `old` to `new`. `purged` is the log's last purged index.
 pub(super) fn write_tracking_rows(
     db: &DB,
     batch: &mut WriteBatch,
@@ -58,6 +57,7 @@ pub(super) fn write_tracking_rows(
             batch.delete_range_cf(meta, key_at(0), key_at(since + 1));
         }
     }
+
     for index in &changes.no_effect_indexes {
         batch.put_cf(meta, keys::no_effect_key(*index), b"");
     }
@@ -65,15 +65,16 @@ pub(super) fn write_tracking_rows(
     if changes.has_restore() {
         batch.put_cf(meta, keys::restore_key(after), old.last_restore.1);
     }
+
     let range = [since.to_be_bytes(), after.to_be_bytes()];
     batch.put_cf(meta, META_TRACKED, range.as_flattened());
     new.tracked_since = Some(since);
     Ok(())
 }
 
-/// What the state says about the entries after an index, as of one moment.
+/// The tracking rows for the entries after an index, read from one RocksDB snapshot.
 struct ChangeTracking {
-    /// Commands without effect, as far as was asked.
+    /// Commands without effect in the requested range.
     no_effect_indexes: BTreeMap<u64, Vec<u8>>,
     /// ID of the last restore up to that index.
     last_restore_id: [u8; 16],
@@ -82,9 +83,10 @@ struct ChangeTracking {
     put_count: u64,
 }
 
-/// `None`: the rows after `after` may be incomplete.
+/// Reads the tracking rows for `(after, through]`. Returns `None` if they may be incomplete.
 fn read_tracking(db: &DB, after: u64, through: u64) -> io::Result<Option<ChangeTracking>> {
-    let (meta, snapshot) = (cf(db, CF_META)?, db.snapshot());
+    let meta = cf(db, CF_META)?;
+    let snapshot = db.snapshot();
     let get = |key: &[u8]| snapshot.get_cf(meta, key).map_err(io::Error::other);
     let rows = |key_at: fn(u64) -> [u8; 9], last: u64| -> io::Result<BTreeMap<u64, Vec<u8>>> {
         let mut options = ReadOptions::default();
@@ -101,20 +103,23 @@ fn read_tracking(db: &DB, after: u64, through: u64) -> io::Result<Option<ChangeT
         rows.status().map_err(io::Error::other)?;
         Ok(by_index)
     };
-    let applied = LogIdProto::decode(get(META_APPLIED)?.unwrap_or_default().as_slice());
-    let applied = applied
+
+    let applied = LogIdProto::decode(get(META_APPLIED)?.unwrap_or_default().as_slice())
         .map_err(|_| damaged_error("the applied log id"))?
         .index;
     let since = parse_tracked_since(get(META_TRACKED)?.as_deref(), applied)?;
     if after < since.unwrap_or(applied) || through > applied {
         return Ok(None);
     }
+
+    // A restore's row holds the ID of the previous restore, which was current at `after`.
     let next_restore = rows(keys::restore_key, applied)?.pop_first();
     let restore = match &next_restore {
         Some((_, previous)) => <[u8; 16]>::try_from(previous.as_slice())
             .map_err(|_| damaged_error("a previous restore's ID"))?,
         None => parse_last_restore(get(META_RESTORED)?.as_deref())?.1,
     };
+
     let puts = get(META_PUT_COUNT)?.map_or(Some(0), |bytes| be_u64(&bytes));
     Ok(Some(ChangeTracking {
         no_effect_indexes: rows(keys::no_effect_key, through)?,
@@ -125,7 +130,7 @@ fn read_tracking(db: &DB, after: u64, through: u64) -> io::Result<Option<ChangeT
 }
 
 impl RaftState {
-    /// Names the history that this state belongs to. Each restore and each recovery from lost quorum begins another.
+    /// Identifies the history that this state belongs to. Each restore and each recovery from lost quorum starts a new one.
     #[must_use]
     pub fn timeline(&self) -> [u8; 16] {
         self.position.borrow().timeline(&self.identity.cluster_id)
@@ -162,13 +167,14 @@ impl RaftState {
             }
             Some(_) | None => return Err(ChangesError::Unavailable),
         };
+
         let state = Arc::clone(self);
         let changes =
             run_blocking_io(move || Ok(state.changes_from_entries(after, term, &entries)));
         changes.await.map_err(to_changes_error)?
     }
 
-    /// `entries` follow the entry at `after`, which is of `term`. Blocks.
+    /// Converts `entries` to changes. They follow the entry at `after`, whose term is `term`. Blocks.
     fn changes_from_entries(
         &self,
         after: u64,
@@ -181,6 +187,7 @@ impl RaftState {
         let tracking = tracking
             .map_err(to_changes_error)?
             .ok_or(ChangesError::Unavailable)?;
+
         let mut changes = ChangeStreamBatch {
             changes: Vec::new(),
             through: after,
@@ -189,7 +196,9 @@ impl RaftState {
             put_count: tracking.put_count,
         };
         for entry in entries {
-            let (index, entry_term) = (entry.log_id.index, entry.log_id.leader_id.term);
+            let index = entry.log_id.index;
+            let entry_term = entry.log_id.leader_id.term;
+            // A batch never crosses into another timeline.
             if tracking.next_restore_index == Some(index)
                 || Epoch::from_term(entry_term) != Epoch::from_term(term)
             {
@@ -198,7 +207,9 @@ impl RaftState {
                 }
                 break;
             }
-            (changes.through, changes.term) = (index, entry_term);
+
+            changes.through = index;
+            changes.term = entry_term;
             if let EntryPayload::Normal(encoded) = &entry.payload
                 && !tracking.no_effect_indexes.contains_key(&index)
             {
@@ -238,22 +249,25 @@ async fn log_id_at(log: &LogStore, index: u64) -> Result<LogId, ChangesError> {
         .ok_or(ChangesError::Unavailable)
 }
 
-/// The entries in `(after, last]`: as many as make about `max_bytes`, but at least one.
+/// Reads the entries in `(after, last]`: as many as fit in about `max_bytes`, but at least one.
 async fn read_entries(
     log: &LogStore,
     after: u64,
     last: u64,
     max_bytes: usize,
 ) -> Result<Vec<RaftEntry>, ChangesError> {
-    let (mut entries, mut next, mut remaining_bytes) = (Vec::new(), after + 1, max_bytes);
+    let mut entries = Vec::new();
+    let mut next = after + 1;
+    let mut remaining_bytes = max_bytes;
     while next <= last {
         let chunk = log
             .read(next, last + 1, remaining_bytes.min(MAX_READ_BYTES))
-            .await;
-        let chunk = chunk.map_err(to_changes_error)?;
+            .await
+            .map_err(to_changes_error)?;
         if chunk.first().is_none_or(|first| first.log_id.index != next) {
             return Err(ChangesError::Unavailable);
         }
+
         for entry in chunk {
             let bytes = ENTRY_OVERHEAD_BYTES + payload_size(&entry.payload);
             if bytes > remaining_bytes && !entries.is_empty() {

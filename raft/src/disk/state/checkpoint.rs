@@ -1,7 +1,6 @@
-//! A checkpoint that is held: the state as it was at one index, readable while the live one goes on.
+//! A temporary checkpoint: the state as of one index, readable while the live state advances.
 //!
-//! Files are linked, not copied, so making one costs a flush whatever the size of the data; they take disk space of
-//! their own only as far as the live state moves on while it is held.
+//! Files are hard-linked, not copied, so creating one costs a flush whatever the size of the data. It uses additional disk space only as far as the live state changes while it exists.
 
 use std::{
     fs, io,
@@ -24,21 +23,21 @@ use crate::{
     types::{PeerInfo, error::StateError},
 };
 
-/// What the names of held checkpoints start with; a snapshot's name starts with a number.
+/// Prefix of a checkpoint's directory name. A snapshot's name starts with a number.
 const CHECKPOINT_DIR_PREFIX: &str = "held-";
 
 /// A key, the log index of its last write, its value.
 pub type CheckpointRow = (Box<[u8]>, u64, Vec<u8>);
 
-/// See the module's description. Its files go when it is dropped.
+/// A read-only copy of the state as of one index. Its files are removed when it is dropped.
 pub struct Checkpoint {
-    /// Closed before its files go.
+    /// Declared before `_dir`, so that it is closed before its files are removed.
     db: DB,
     _dir: CheckpointDir,
     position: StatePosition,
     cluster_id: [u8; 16],
-    /// Of the generation whose files it shares.
-    condition: Arc<GenerationHealth>,
+    /// The health of the generation whose files it shares.
+    health: Arc<GenerationHealth>,
 }
 
 impl std::fmt::Debug for Checkpoint {
@@ -48,31 +47,31 @@ impl std::fmt::Debug for Checkpoint {
 }
 
 impl Checkpoint {
-    /// Index of the last entry in it.
+    /// Index of the last applied entry.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.position.applied.map_or(0, |id| id.index)
     }
 
-    /// Term of that entry.
+    /// Term of the last applied entry.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.position.applied.map_or(0, |id| id.leader_id.term)
     }
 
-    /// As [`RaftState::timeline`].
+    /// See [`RaftState::timeline`].
     #[must_use]
     pub fn timeline(&self) -> [u8; 16] {
         self.position.timeline(&self.cluster_id)
     }
 
-    /// As [`RaftState::put_count`].
+    /// See [`RaftState::put_count`].
     #[must_use]
     pub fn put_count(&self) -> u64 {
         self.position.put_count
     }
 
-    /// The members then, whether each voted, and the log index of that membership.
+    /// The members at the checkpoint, each with whether it is a voter, and the log index of that membership.
     #[must_use]
     pub fn members(&self) -> (Vec<(PeerInfo, bool)>, u64) {
         let membership = &self.position.membership;
@@ -89,14 +88,14 @@ impl Checkpoint {
     /// Every live key, in byte order.
     ///
     /// # Errors
-    /// When the data cannot be read; each row for itself when it is damaged.
+    /// When the data cannot be read. A damaged row is reported as an error item.
     pub fn rows(&self) -> io::Result<impl Iterator<Item = io::Result<CheckpointRow>> + '_> {
         let db = &self.db;
         let family = cf(db, live_family(db)?)?;
         let items = db.iterator_cf_opt(family, rocks::uncached_read_options(), IteratorMode::Start);
         Ok(items.map(|item| {
             let (key, stored) = item.map_err(io::Error::other).inspect_err(|error| {
-                self.condition.mark_if_damage(error);
+                self.health.mark_if_damage(error);
             })?;
             let (mod_index, value) = split_value(&stored)?;
             Ok((key, mod_index, value.to_vec()))
@@ -104,18 +103,18 @@ impl Checkpoint {
     }
 }
 
-/// The files of a checkpoint, which go when this is dropped.
+/// The directory of a checkpoint, which is removed when this is dropped.
 pub(super) struct CheckpointDir(PathBuf);
 
 impl CheckpointDir {
-    /// Blocks for a flush.
+    /// Creates a checkpoint of `db`. Blocks for a flush.
     pub(super) fn create(state: &RaftState, db: &DB) -> io::Result<Self> {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
         let root = state.dir.with_file_name(SNAPSHOT_DIR);
         fs::create_dir_all(&root)?;
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let dir = root.join(format!("{CHECKPOINT_DIR_PREFIX}{number}"));
-        // 0: flush first, whatever the size. The WAL is off, so only what is in table files exists.
+        // Log size 0 forces a flush first. The WAL is off, so a checkpoint holds only what is in table files.
         checkpoint::Checkpoint::new(db)
             .and_then(|checkpoint| checkpoint.create_checkpoint_with_log_size(&dir, 0))
             .map_err(io::Error::other)?;
@@ -130,13 +129,16 @@ impl CheckpointDir {
 impl Drop for CheckpointDir {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
-            tracing::warn!(%error, "failed to remove a checkpoint's files; they are removed at the next start");
+            tracing::warn!(
+                %error,
+                "failed to remove a checkpoint's files; they are removed at the next start"
+            );
         }
     }
 }
 
 impl RaftState {
-    /// The state as it is now, to be read at leisure. Blocks for a flush.
+    /// Creates a checkpoint of the current state, which can be read for as long as needed. Blocks for a flush.
     ///
     /// # Errors
     /// `Closed` during shutdown; `Read` when the disk or the data fails.
@@ -150,14 +152,14 @@ impl RaftState {
                 cluster_id: self.identity.cluster_id,
                 db,
                 _dir: dir,
-                condition: Arc::clone(&generation.health),
+                health: Arc::clone(&generation.health),
             })
         });
         Ok(checkpoint?)
     }
 }
 
-/// Removes what a process that was killed has held.
+/// Removes the checkpoints that a killed process has left behind.
 pub(super) fn remove_stale_checkpoints(state_dir: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(state_dir.with_file_name(SNAPSHOT_DIR)) {
         Ok(entries) => entries,

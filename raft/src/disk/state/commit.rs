@@ -1,6 +1,6 @@
-//! Both ends of an apply batch in the database: what it sees there before, and how its changes are written.
+//! The database side of an apply batch: the view that it reads, and the write of its changes.
 //!
-//! Invariant: one write batch holds all of it, with the position after it.
+//! Invariant: one write batch holds all changes of an apply batch, and the position after it.
 
 use std::{
     io,
@@ -19,7 +19,8 @@ use super::{
     generation::StateGeneration,
     idempotency,
     stored::{
-        StatePosition, applied_index, flush, parse_mod_index, read_raw, read_staging, without_wal,
+        FlushMode, StatePosition, applied_index, flush, parse_mod_index, read_raw, read_staging,
+        without_wal,
     },
 };
 use crate::{
@@ -42,31 +43,34 @@ use crate::{
 const FLUSH_INTERVAL_ENTRIES: u64 = 30_000;
 
 impl RaftState {
-    /// Makes `changes` visible, all at once. `purged`: the last index that the log has dropped.
+    /// Makes `changes` visible atomically. `purged` is the log's last purged index.
     pub(super) fn commit(&self, changes: &BatchChanges, purged: u64) -> io::Result<()> {
         let live = self.live.load_full();
         let generation = live.ok_or_else(|| io::Error::other(StateError::Closed))?;
         let db = &generation.db;
         let old = self.position.borrow().clone();
         let mut position = old.clone();
+
         let staging_family = keys::staging_family_after(old.last_restore.0);
         let is_staged = |change: &StateChange| matches!(change, StateChange::Put { family, .. } if *family == staging_family);
         let has_staged_rows = changes.list.iter().any(is_staged);
-        // No reader is left behind there: whoever still knew that family as the live one reads again. Not together with what is staged
-        // there in this very batch, whose files could go with the others.
+        // Clearing the leftovers is safe for readers: one that still took that family for the live one retries. It is skipped if this batch stages rows there, because their files could be deleted with the others.
         let clears_leftovers = old.staging.is_none()
             && !has_staged_rows
             && !changes.has_restore()
             && generation.has_leftovers.swap(false, Ordering::Relaxed);
+
         let mut batch = build_write_batch(
             db,
             changes,
             &mut position,
             clears_leftovers.then_some(staging_family),
         )?;
-        let (before, after) = (applied_index(&old), applied_index(&position));
+        let before = applied_index(&old);
+        let after = applied_index(&position);
         idempotency::delete_expired(db, &mut batch, before, after)?;
         change_stream::write_tracking_rows(db, &mut batch, changes, &old, &mut position, purged)?;
+
         let restored = position.last_restore != old.last_restore;
         let live = keys::live_family_after(old.last_restore.0);
         let clears_live_family = |change: &StateChange| matches!(change, StateChange::Clear { family } if *family == live);
@@ -78,12 +82,12 @@ impl RaftState {
             .row_cache
             .begin_write(&changes.list, live, restored);
         self.readable_index.fetch_max(after, Ordering::SeqCst);
-        // After a failure nothing is written any more; the rows in the batch, and whatever shares their shards and is not kept yet, go on
-        // being read from the database.
+        // After a failure nothing more is written. The rows in the batch, and uncached rows in the same shards, continue to be read from the database.
         db.write_opt(batch, &without_wal()).map_err(|error| {
             let advice = crate::types::error::disk_full_advice(&error);
             io::Error::other(format!("writing the state failed: {error}{advice}"))
         })?;
+
         generation
             .restores
             .store(position.last_restore.0, Ordering::Release);
@@ -92,25 +96,27 @@ impl RaftState {
             .end_write(&changes.list, live, write_guard);
         generation.watches.record(&changes.list, live);
         generation.index_requests(changes)?;
+
         if clears_leftovers {
             reclaim_space(db, staging_family, &self.background_threads)?;
         }
         if restored || (position.staging.is_none() && (old.staging.is_some() || has_staged_rows)) {
             generation.has_leftovers.store(true, Ordering::Relaxed);
         }
+
         self.position.send_replace(position);
         if before / FLUSH_INTERVAL_ENTRIES != after / FLUSH_INTERVAL_ENTRIES {
-            flush(db, false)?;
+            flush(db, FlushMode::Background)?;
         }
         Ok(())
     }
 }
 
-/// What the state is before an apply batch; one for each.
+/// The view of the state before an apply batch. Each batch has its own.
 pub(super) struct DbView(pub(super) Arc<StateGeneration>);
 
 impl ApplyView for DbView {
-    /// Nothing is written between this and the commit, so the row that is kept is what the database has.
+    /// Nothing is written between this call and the commit, so a cached row matches the database.
     fn mod_index(&self, family: &'static str, key: &[u8]) -> io::Result<Option<u64>> {
         if family == keys::live_family_after(self.restore_count()) {
             self.0.mod_index(family, key)
@@ -132,7 +138,7 @@ impl ApplyView for DbView {
     }
 }
 
-/// `clean`: a family to empty first.
+/// Builds the write batch for `changes` and advances `position`. `family_to_clear` is emptied first.
 fn build_write_batch(
     db: &DB,
     changes: &BatchChanges,
@@ -140,7 +146,7 @@ fn build_write_batch(
     family_to_clear: Option<&'static str>,
 ) -> io::Result<WriteBatch> {
     let meta = cf(db, CF_META)?;
-    // A batch that grows is copied each time. Keys and bookkeeping take less than 256 bytes, as a rule.
+    // A growing batch is copied on each reallocation. Keys and bookkeeping usually take less than 256 bytes.
     let estimated_size = |change: &StateChange| {
         256 + if let StateChange::Put { value, .. } = change {
             value.len()
@@ -154,6 +160,7 @@ fn build_write_batch(
     if let Some(family) = family_to_clear {
         clear_family(db, &mut batch, family, &[])?;
     }
+
     let mut row = Vec::new();
     for (change_index, change) in changes.list.iter().enumerate() {
         match change {
@@ -195,6 +202,7 @@ fn build_write_batch(
             StateChange::RecordIdempotency { .. } => {}
         }
     }
+
     idempotency::write_records(db, &mut batch, changes.new_idempotency_records())?;
     if let Some(applied) = changes.applied {
         position.applied = Some(applied);
@@ -209,6 +217,7 @@ fn build_write_batch(
         let proto = StoredMembershipProto::from(membership);
         batch.put_cf(meta, META_MEMBERSHIP, proto.encode_to_vec());
     }
+
     let puts = position.put_count.saturating_add(changes.puts);
     let puts = puts.max(changes.min_put_count);
     if puts != position.put_count {
@@ -218,7 +227,7 @@ fn build_write_batch(
     Ok(batch)
 }
 
-/// Empties `family`: what is stored there, and what `before` (earlier in the batch) has put there.
+/// Empties `family`, including the rows that `earlier_changes` in the same batch have put there.
 fn clear_family(
     db: &DB,
     batch: &mut WriteBatch,
@@ -242,6 +251,7 @@ fn clear_family(
             last = Some(key.to_vec());
         }
     }
+
     if let Some(last) = last {
         batch.delete_range_cf(handle, &[][..], &last[..]);
         batch.delete_cf(handle, &last);
@@ -249,33 +259,36 @@ fn clear_family(
     Ok(())
 }
 
-/// Gives the disk space of an emptied family back. That it is empty must be durable before its files go.
+/// Frees the disk space of an emptied family. The deletion must be durable before its files are removed.
 fn reclaim_space(
     db: &Arc<DB>,
     family: &'static str,
-    helpers: &BackgroundThreads,
+    threads: &BackgroundThreads,
 ) -> io::Result<()> {
-    flush(db, true)?;
-    // Bounds beyond every key would do.
+    flush(db, FlushMode::Wait)?;
+    // The bounds only have to enclose every key.
     db.delete_file_in_range_cf(cf(db, family)?, &[][..], &[0xff; 64][..])
         .map_err(io::Error::other)?;
-    // Flushed files that nothing was merged with go only by being merged, and nothing is written here that would have it done.
+    // Flushed files that were never compacted are removed only by a compaction, and no writes to this family would trigger one.
     let thread_db = Arc::clone(db);
-    if let Err(error) = helpers.spawn("raft-free-space", move || {
+    if let Err(error) = threads.spawn("raft-free-space", move || {
         compact_family(&thread_db, family)
     }) {
-        tracing::warn!(%error, "data replaced by a restore keeps using disk space until the next restore");
+        tracing::warn!(
+            %error,
+            "data replaced by a restore keeps using disk space until the next restore"
+        );
     }
     Ok(())
 }
 
-/// Merges all that is stored in `family`. Takes its time; closing ends it.
+/// Compacts all of `family`. Slow; closing the database cancels it.
 fn compact_family(db: &DB, family: &'static str) {
-    // It was there a moment ago.
+    // The caller has just used this family, so it exists.
     let Ok(family) = cf(db, family) else { return };
     let mut options = CompactOptions::default();
     options.set_exclusive_manual_compaction(false);
-    // Or files are only moved to the last level, with what deletes them beside them.
+    // Otherwise files are only moved to the last level, next to the tombstones that delete their rows.
     options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
     db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &options);
 }

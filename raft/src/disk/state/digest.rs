@@ -4,8 +4,7 @@
 //!
 //! Invariants
 //! - Apply waits only until another thread has taken a RocksDB snapshot; that thread reads the rows.
-//! - Only the live rows and the count of restores go in. Remembered outcomes are grouped and removed differently on each node, and the
-//!   other key family is emptied at each node's own time.
+//! - Only the live rows and the restore count are hashed. Idempotency records are grouped and removed differently on each node, and each node empties the other column family at its own time.
 
 use std::{
     io,
@@ -29,19 +28,19 @@ use crate::{
 /// Longest time that apply waits for the snapshot to be taken.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Who waits for the state after which command, by request id.
+/// The pending digests, by the request id of the command after which each is computed.
 #[derive(Debug, Default)]
 pub(crate) struct DigestRequests(Mutex<Vec<([u8; 16], mpsc::Sender<DigestPoint>)>>);
 
 impl DigestRequests {
-    /// The receiver gets the state after the command with this request id.
+    /// Requests a digest. The receiver gets the state directly after the command with this request id.
     pub(crate) fn register(&self, request_id: [u8; 16]) -> mpsc::Receiver<DigestPoint> {
         let (sender, receiver) = mpsc::channel();
         lock(&self.0).push((request_id, sender));
         receiver
     }
 
-    /// Ends the wait for `request`, unless its command is being applied.
+    /// Removes the request for `request_id` and returns its sender; `None` if there is none, or apply has already taken it.
     pub(crate) fn remove(&self, request_id: &[u8; 16]) -> Option<mpsc::Sender<DigestPoint>> {
         let mut waiting = lock(&self.0);
         let position = waiting.iter().position(|(id, _)| id == request_id)?;
@@ -53,24 +52,24 @@ impl DigestRequests {
     }
 }
 
-/// The state while apply waits.
+/// The state at one index. Apply is paused until `resume` is used or dropped, for at most [`SNAPSHOT_TIMEOUT`].
 pub(crate) struct DigestPoint {
     generation: Arc<StateGeneration>,
     index: u64,
     resume: oneshot::Sender<()>,
 }
 
-/// See the module's description.
+/// The SHA-256 of the live rows at one log index.
 #[derive(Clone, Debug)]
 pub(crate) struct StateDigest {
     pub(crate) index: u64,
     pub(crate) sha256: [u8; 32],
-    /// Of the generation that was read, which may have been replaced since.
+    /// The health of the generation that was read, which may have been replaced since.
     pub(crate) condition: Arc<GenerationHealth>,
 }
 
 impl RaftState {
-    /// Called by apply between two batches.
+    /// Hands the current state to the digest thread and waits for it to take a snapshot. Called by apply between two batches.
     pub(super) async fn offer_digest(&self, sender: mpsc::Sender<DigestPoint>) {
         let Ok(generation) = self.generation() else {
             return;
@@ -101,7 +100,8 @@ impl RaftState {
                 "the node was too busy to pause at the requested log index",
             ));
         }
-        // A restore deletes the files of the replaced family, whatever snapshots there are.
+
+        // A restore deletes the files of the replaced family, regardless of open RocksDB snapshots.
         let check_current = || {
             let live = self.live.load();
             let is_live = |live: &Arc<StateGeneration>| Arc::ptr_eq(live, &generation);
@@ -112,6 +112,7 @@ impl RaftState {
                 "the state was replaced while its digest was being computed",
             ))
         };
+
         let family = cf(&generation.db, keys::live_family_after(restores))?;
         let mut rows = snapshot.raw_iterator_cf_opt(family, rocks::uncached_read_options());
         let mut hash = Sha256::new_with_prefix(restores.to_be_bytes());
@@ -125,6 +126,7 @@ impl RaftState {
             check_current()?;
             rows.next();
         }
+
         check_current()?;
         if let Err(error) = rows.status().map_err(io::Error::other) {
             generation.health.mark_if_damage(&error);

@@ -1,6 +1,6 @@
 //! The directories of the state's generations.
 //!
-//! Invariant: `CURRENT` names the live one, and is replaced atomically; any other that a start finds is a leftover, and is removed.
+//! Invariant: `CURRENT` names the live generation, and is replaced atomically. Any other generation found at start-up is a leftover, and is removed.
 
 use std::{
     io,
@@ -46,7 +46,7 @@ pub(super) fn list_generations(dir: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// The commit point of a change of generation.
+/// Makes generation `number` the live one on disk. This is the commit point of a change of generation.
 pub(super) fn set_current(dir: &Path, number: u64) -> io::Result<()> {
     write_atomically(
         &dir.join(CURRENT_FILE),

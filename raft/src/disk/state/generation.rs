@@ -1,4 +1,4 @@
-//! A generation: one database with what is known of it in memory.
+//! A generation of the state: one database with its in-memory caches and indexes.
 
 use std::{
     io,
@@ -29,7 +29,7 @@ use crate::{
 pub(super) struct StateGeneration {
     pub(super) number: u64,
     pub(super) db: Arc<DB>,
-    /// As in [`StatePosition::last_restore`], for readers.
+    /// The restore count of [`StatePosition::last_restore`], as an atomic for readers.
     pub(super) restores: AtomicU64,
     /// The family that is not live holds leftovers of a restore, or the data that one has replaced.
     pub(super) has_leftovers: AtomicBool,
@@ -57,7 +57,7 @@ impl StateGeneration {
         })
     }
 
-    /// Runs `read` unless the generation is withheld, and takes note of damage that it meets.
+    /// Runs `read` unless the generation is withheld, and records any damage that it encounters.
     pub(super) fn guarded_read<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         self.health.check_readable()?;
         read().inspect_err(|error| {
@@ -65,7 +65,7 @@ impl StateGeneration {
         })
     }
 
-    /// After `changes` are written.
+    /// Adds the request ids in `changes` to the idempotency index. Call it after they are written.
     pub(super) fn index_requests(&self, changes: &BatchChanges) -> io::Result<()> {
         let mut idempotency_index = lock(&self.idempotency_index);
         for (request_id, applied) in changes.new_idempotency_records() {
@@ -74,13 +74,13 @@ impl StateGeneration {
         Ok(())
     }
 
-    /// What repetitions of a request get; it may be due to be forgotten. Without a lock while the disk is read.
+    /// The result to return for a duplicate of the request; the record may already have expired. No lock is held while the disk is read.
     pub(super) fn idempotency_record(&self, request_id: &[u8; 16]) -> io::Result<Option<Applied>> {
         let candidates = lock(&self.idempotency_index).candidates(request_id)?;
         idempotency::read_record(&self.db, request_id, &candidates)
     }
 
-    /// The row under `key`. `family`: the live one.
+    /// Reads the row under `key`. `family` must be the live one.
     pub(super) fn get(&self, family: &'static str, key: &[u8]) -> io::Result<VersionedRow> {
         match self.row_cache.get(key) {
             RowCacheLookup::Hit(row) => Ok(row),
@@ -90,7 +90,7 @@ impl StateGeneration {
         }
     }
 
-    /// Log index of the last write of `key`. `family`: the live one.
+    /// Log index of the last write of `key`. `family` must be the live one.
     pub(super) fn mod_index(&self, family: &'static str, key: &[u8]) -> io::Result<Option<u64>> {
         match self.row_cache.mod_index(key) {
             RowCacheLookup::Hit(index) => Ok(index),
@@ -100,7 +100,7 @@ impl StateGeneration {
         }
     }
 
-    /// What the database has, which is kept if `ticket` allows. Without a lock, as the disk may hang.
+    /// Reads a row from the database, and caches it if `ticket` allows. No lock is held during the read, because the disk may hang.
     fn read_through<T>(
         &self,
         family: &'static str,
@@ -110,7 +110,7 @@ impl StateGeneration {
     ) -> io::Result<T> {
         let stored = read_raw(&self.db, family, key)?;
         let row = stored.as_deref().map(split_value).transpose()?;
-        // A restore that came meanwhile has made the other family the live one.
+        // A concurrent restore may have made the other family the live one.
         let is_live = || keys::live_family_after(self.restores.load(Ordering::Acquire)) == family;
         self.row_cache.fill(key, ticket, row, is_live);
         Ok(extract(row))

@@ -1,7 +1,7 @@
-//! What is known to be wrong with one generation of the state.
+//! Tracks the known damage of one generation of the state.
 //!
 //! Invariants
-//! - Damage belongs to a generation: it ends when that is replaced, or has passed a whole scrub.
+//! - Damage belongs to a generation: it is cleared when the generation is replaced, or has passed a complete scrub.
 //! - It is recorded in the generation's own directory, so the record and the data are replaced in one step.
 //! - A state that may hold wrong rows is *withheld*: it is neither read nor written. A failed checksum cannot yield a wrong row, so such
 //!   a state serves what it can read.
@@ -39,11 +39,14 @@ impl GenerationHealth {
     /// The damage on record in generation directory `dir`.
     pub(super) fn load(dir: &Path) -> Self {
         let health = Self::default();
-        // The name of the file is the record; its text is only the reason.
+        // The file's existence records the damage; its text is only the reason.
         let reason = |name| {
             let path = dir.join(name);
-            let read_text = || fs::read_to_string(&path).unwrap_or_default();
-            (path.exists() && is_damage_detection_enabled()).then(read_text)
+            if path.exists() && is_damage_detection_enabled() {
+                Some(fs::read_to_string(&path).unwrap_or_default())
+            } else {
+                None
+            }
         };
         if let Some(reason) = reason(DIVERGED_FILE) {
             health.withhold(Damage::new(DamageKind::Diverged, reason));
@@ -57,11 +60,13 @@ impl GenerationHealth {
         lock(&self.damage).clone()
     }
 
-    /// Marks the generation damaged if `error` says that it is, and returns whether it does.
+    /// Marks the generation as damaged if `error` indicates damage. Returns whether it does.
     pub(super) fn mark_if_damage(&self, error: &io::Error) -> bool {
-        damage_reason(error)
-            .map(|reason| self.mark_damaged(reason))
-            .is_some()
+        let Some(reason) = damage_reason(error) else {
+            return false;
+        };
+        self.mark_damaged(reason);
+        true
     }
 
     fn mark_damaged(&self, reason: String) {
@@ -93,8 +98,15 @@ impl GenerationHealth {
     }
 }
 
+/// What the node must do after [`RaftState::clear_damage`].
+pub(crate) enum AfterClear {
+    Continue,
+    /// The state has halted in the middle of a batch.
+    Restart,
+}
+
 impl RaftState {
-    /// Damage to the state or the kept snapshot that is not repaired yet. Cheap.
+    /// Unrepaired damage to the state or the local snapshot. Cheap.
     #[must_use]
     pub fn damage(&self) -> Option<Damage> {
         let live = self.with_health(GenerationHealth::damage).flatten();
@@ -112,7 +124,7 @@ impl RaftState {
         self.with_health(|health| health.halted.load(Ordering::SeqCst)) == Some(true)
     }
 
-    /// Whether a new snapshot may replace the kept one. An intact snapshot and the log behind it are a second copy of a damaged state.
+    /// Whether a new snapshot may replace the local one. An intact snapshot and the log after it are a second copy of a damaged state.
     pub(crate) fn may_snapshot(&self) -> bool {
         let is_intact = self
             .with_health(GenerationHealth::damage)
@@ -123,7 +135,7 @@ impl RaftState {
             || (!self.is_halted() && snapshot.is_some_and(|snapshot| snapshot.damage().is_some()))
     }
 
-    /// Finds out whether a flush or a compaction has met damage. RocksDB reports that to the next write only. Blocks.
+    /// Checks whether a flush or a compaction has encountered damage. RocksDB reports that only to the next write. Blocks.
     pub(crate) fn observe_background_errors(&self) {
         let Ok(generation) = self.generation() else {
             return;
@@ -140,7 +152,7 @@ impl RaftState {
         }
     }
 
-    /// Contains the damage of the live generation, and records it for the next start. Blocks.
+    /// Stops compaction of a damaged live generation, and records the damage on disk for the next start. Blocks.
     pub(crate) fn record_damage(&self) -> io::Result<()> {
         let generation = self.generation().map_err(io::Error::other)?;
         let Some(damage) = generation.health.damage() else {
@@ -166,12 +178,11 @@ impl RaftState {
         live.health.damage().map(|_| live.number)
     }
 
-    /// Undoes [`State::record_damage`] for generation `number`, which has passed a scrub. `false`: it has halted in the middle of a
-    /// batch, and needs a restart. Blocks.
-    pub(crate) fn clear_damage(&self, number: u64) -> io::Result<bool> {
+    /// Undoes [`RaftState::record_damage`] for generation `number`, which has passed a scrub. Blocks.
+    pub(crate) fn clear_damage(&self, number: u64) -> io::Result<AfterClear> {
         let generation = self.generation().map_err(io::Error::other)?;
         if self.damaged_generation() != Some(number) {
-            return Ok(true);
+            return Ok(AfterClear::Continue);
         }
         match fs::remove_file(generation_dir(&self.dir, number).join(DAMAGED_FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -179,9 +190,11 @@ impl RaftState {
         }
         rocks::set_auto_compaction(&generation.db, true)?;
         let mut damage = lock(&generation.health.damage);
-        let is_running = !generation.health.halted.load(Ordering::SeqCst);
-        damage.take_if(|damage| is_running && damage.kind == DamageKind::State);
-        Ok(is_running)
+        if generation.health.halted.load(Ordering::SeqCst) {
+            return Ok(AfterClear::Restart);
+        }
+        damage.take_if(|damage| damage.kind == DamageKind::State);
+        Ok(AfterClear::Continue)
     }
 
     fn with_health<T>(&self, read: impl FnOnce(&GenerationHealth) -> T) -> Option<T> {

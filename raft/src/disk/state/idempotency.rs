@@ -1,16 +1,12 @@
-//! Outcomes and answers of recent commands by request id: rows on disk, and an index of them in memory.
+//! Idempotency records: the outcomes and responses of recent commands by request id, as rows on disk with an index in memory.
 //!
-//! Commands that are applied together, with consecutive log indexes, form a *run*. On disk there is one row per run, under its last
-//! index: rows are written in ascending order and leave in ranges, which costs the database least. Every command is looked up by its id
-//! before it is applied, so memory says where it may be (`request_index.rs`); only a command that is a repetition (or looks like one)
-//! costs a read. The answers of a run have a row of their own, so that a start, which reads all the others, does not read answers.
+//! Commands that are applied together, with consecutive log indexes, form a *run*. On disk there is one row per run, under its last index: rows are written in ascending order and deleted in ranges, which is cheapest for the database. Every command is looked up by its id before it is applied, so an in-memory index gives the candidate positions (`idempotency/request_index.rs`); only a duplicate or a false positive costs a read. The responses of a run have their own row, so that start-up, which reads all the other rows, does not read responses.
 //!
 //! Invariants
-//! - Whether a command counts is for the reader to say (`apply.rs`): forgotten ones may still be here.
-//! - Runs differ between nodes; what is found for a request does not.
-//! - Only rows that no later entry can remember are removed, in the batch that moves the state past them.
-//! - Opening a state does not wait for its rows to be read; the first command does. If that fails, so does every look-up: who went on
-//!   without them would apply a request twice.
+//! - The caller decides whether a record is still valid (`apply.rs`): expired records may still be stored.
+//! - Runs differ between nodes; the record found for a request does not.
+//! - Only rows that have expired for all later entries are removed, in the batch that moves the state past them.
+//! - Opening a state does not wait for the index to load; the first command does. If loading fails, so does every lookup: continuing without the index would apply a request twice.
 
 mod request_index;
 
@@ -26,30 +22,30 @@ use crate::{
     types::command::{Applied, ApplyOutcome},
 };
 
-/// Forgotten rows are removed whenever this many entries have been applied.
+/// Expired rows are removed whenever this many entries have been applied.
 const SWEEP_INTERVAL_ENTRIES: u64 = 1 << 14;
 const REQUEST_ID_BYTES: usize = 16;
 /// Bytes of a command in its run's row; see [`encode_record`].
 const RECORD_BYTES: usize = REQUEST_ID_BYTES + 5;
-/// Commands of a run at most: a repetition reads the answers of all.
+/// Maximum commands in a run. It is limited because a duplicate reads the responses of the whole run.
 const MAX_RUN_COMMANDS: usize = 64;
 
 const _: () = assert!(IDEMPOTENCY_WINDOW_ENTRIES <= MAX_WINDOW);
 
-/// See the module's description.
+/// The in-memory index from request ids to the log indexes of their records, loaded in the background.
 pub(crate) struct IdempotencyIndex {
     /// Reads the rows that were there when the state was opened.
     loader: Option<JoinHandle<io::Result<RequestIndex>>>,
-    /// What came of that, once it has been waited for.
+    /// The loader's result, once it has been joined.
     index: io::Result<RequestIndex>,
 }
 
-/// No entry behind `applied` remembers a command before this index.
+/// The first index whose record is still valid for an entry after `applied`.
 fn window_start(applied: u64) -> u64 {
     (applied + 1).saturating_sub(IDEMPOTENCY_WINDOW_ENTRIES)
 }
 
-/// RocksDB must not be in use when a process ends. What was read does not matter any more, nor whether that worked.
+/// Joins the loader, because RocksDB must not be in use when the process exits. Its result no longer matters.
 impl Drop for IdempotencyIndex {
     fn drop(&mut self) {
         if let Some(loader) = self.loader.take()
@@ -61,7 +57,7 @@ impl Drop for IdempotencyIndex {
 }
 
 impl IdempotencyIndex {
-    /// What `db`, which has applied up to `applied`, remembers.
+    /// Starts loading the index from `db`, whose last applied index is `applied`.
     pub(crate) fn open(db: &Arc<DB>, applied: u64) -> io::Result<Self> {
         let thread_db = Arc::clone(db);
         let loader = std::thread::Builder::new()
@@ -83,7 +79,7 @@ impl IdempotencyIndex {
         index.map_err(|error| io::Error::new(error.kind(), error.to_string()))
     }
 
-    /// Log indexes of the commands that may have this id, the newest first, for [`get`]; mostly none.
+    /// Log indexes of the commands that may have this id, newest first, for [`read_record`]. Usually empty.
     pub(crate) fn candidates(
         &mut self,
         request_id: &[u8; REQUEST_ID_BYTES],
@@ -91,7 +87,7 @@ impl IdempotencyIndex {
         Ok(self.wait_until_loaded()?.candidates(request_id).collect())
     }
 
-    /// In the order of the log.
+    /// Adds a request. Calls must be in log order.
     pub(super) fn insert(
         &mut self,
         request_id: &[u8; REQUEST_ID_BYTES],
@@ -103,7 +99,7 @@ impl IdempotencyIndex {
     }
 }
 
-/// Adds the removal of forgotten rows to `batch`, now and then; it moves the state from entry `before` to entry `after`.
+/// Adds the deletion of expired rows to `batch`, once every [`SWEEP_INTERVAL_ENTRIES`] entries. The batch moves the state from entry `before` to entry `after`.
 pub(super) fn delete_expired(
     db: &DB,
     batch: &mut WriteBatch,
@@ -124,7 +120,7 @@ pub(super) fn delete_expired(
     Ok(())
 }
 
-/// Adds what repetitions of these requests get to `batch`.
+/// Adds the idempotency `records` to `batch`, grouped into runs.
 pub(super) fn write_records<'a>(
     db: &DB,
     batch: &mut WriteBatch,
@@ -138,11 +134,13 @@ pub(super) fn write_records<'a>(
         let Some((_, last)) = run.last() else {
             continue;
         };
+
         row.clear();
         for (request_id, applied) in run {
             encode_record(request_id, applied.outcome, &mut row);
         }
         batch.put_cf(meta, keys::request_key(last.index), &row);
+
         let responses = run.iter().map(|(_, applied)| &applied.first_answer);
         let responses = responses.map(|response| response.as_deref().unwrap_or_default());
         if responses.clone().all(<[u8]>::is_empty) {
@@ -159,8 +157,7 @@ pub(super) fn write_records<'a>(
     Ok(())
 }
 
-/// What repetitions of a request get: of the first of the log indexes `candidates` where its command was. It may be due to be forgotten,
-/// and whoever reads while entries are applied has to look afterwards: the answer may have gone meanwhile.
+/// Reads a request's record from the first of the log indexes `candidates` that has it. The record may have expired. A caller that runs concurrently with apply must check for expiry afterwards, because the response may have been deleted meanwhile.
 pub(crate) fn read_record(
     db: &DB,
     request_id: &[u8; REQUEST_ID_BYTES],
@@ -181,17 +178,20 @@ fn read_record_at(
     let Some((key, row)) = rows.item() else {
         return rows.status().map(|()| None).map_err(io::Error::other);
     };
+
     let (indexes, records) = parse_run(key, row)?;
-    let position = index.checked_sub(*indexes.start());
-    let position = position.and_then(|position| usize::try_from(position).ok());
-    let Some((position, record)) = position.and_then(|offset| Some((offset, records.get(offset)?)))
-    else {
+    let offset = index.checked_sub(*indexes.start());
+    let Some(position) = offset.and_then(|offset| usize::try_from(offset).ok()) else {
+        return Ok(None);
+    };
+    let Some(record) = records.get(position) else {
         return Ok(None);
     };
     let (id, outcome) = decode_record(record)?;
     if id != *request_id {
         return Ok(None);
     }
+
     let row = |key| db.get_pinned_cf(meta, key).map_err(io::Error::other);
     let response = match row(keys::responses_key(*indexes.end()))? {
         Some(responses) => {
@@ -207,6 +207,7 @@ fn read_record_at(
                 .unwrap_or_default(),
         ),
     };
+
     Ok(Some(Applied {
         index,
         outcome,
@@ -214,11 +215,12 @@ fn read_record_at(
     }))
 }
 
-/// The log indexes and answers of up to `limit` commands after `index`, also of those that are forgotten but not yet removed.
+/// The log indexes and responses of up to `limit` commands after `index`, including expired ones that are not deleted yet.
 pub(super) fn responses_after(db: &DB, index: u64, limit: usize) -> io::Result<Vec<(u64, Bytes)>> {
     let meta = cf(db, CF_META)?;
     let row = |key| db.get_pinned_cf(meta, key).map_err(io::Error::other);
     let mut rows = iterate_runs_from(db, index.saturating_add(1), rocks::uncached_read_options())?;
+
     let mut results = Vec::new();
     while results.len() < limit
         && let Some((key, records)) = rows.item()
@@ -230,6 +232,7 @@ pub(super) fn responses_after(db: &DB, index: u64, limit: usize) -> io::Result<V
             (None, [_]) => row(keys::legacy_response_key(*indexes.end()))?,
             _ => None,
         };
+
         for (position, log_index) in indexes
             .enumerate()
             .filter(|(_, log_index)| *log_index > index)
@@ -243,12 +246,13 @@ pub(super) fn responses_after(db: &DB, index: u64, limit: usize) -> io::Result<V
         }
         rows.next();
     }
+
     rows.status().map_err(io::Error::other)?;
     results.truncate(limit);
     Ok(results)
 }
 
-/// `answers`: `length u32 BE | answer` for each command of a run.
+/// Returns the response at `position`. `responses` is `length u32 BE | response` for each command of a run.
 fn nth_response(mut responses: &[u8], position: usize) -> Option<&[u8]> {
     let mut items = std::iter::from_fn(|| {
         let (len, rest) = responses.split_first_chunk()?;
@@ -259,7 +263,7 @@ fn nth_response(mut responses: &[u8], position: usize) -> Option<&[u8]> {
     items.nth(position)
 }
 
-/// The commands from index `from` to index `applied`, nearly a million after long work.
+/// Indexes the commands from `from` to `applied`: nearly a million once the window is full.
 fn load_index(db: &DB, from: u64, applied: u64) -> io::Result<RequestIndex> {
     let window = from..=applied;
     let mut request_index = RequestIndex::new(IDEMPOTENCY_WINDOW_ENTRIES);
@@ -279,7 +283,7 @@ fn load_index(db: &DB, from: u64, applied: u64) -> io::Result<RequestIndex> {
     Ok(request_index)
 }
 
-/// The rows of runs, from the first that ends at `index` or later.
+/// Iterates over the rows of runs, starting with the first that ends at `index` or later.
 fn iterate_runs_from(
     db: &DB,
     index: u64,
@@ -362,7 +366,7 @@ mod tests {
         }
     }
 
-    /// As one batch.
+    /// Writes the records in one batch.
     fn write(db: &DB, all: &[Applied]) {
         let ids: Vec<_> = all.iter().map(|applied| id(applied.index)).collect();
         let mut batch = WriteBatch::default();
@@ -370,12 +374,12 @@ mod tests {
         db.write_opt(batch, &without_wal()).unwrap();
     }
 
-    /// Of the commands up to 1000, those that a start finds.
+    /// The indexes up to 1000 whose commands are found after loading the index.
     fn loaded(db: &DB, from: u64, applied: u64) -> Vec<u64> {
         let found = load_index(db, from, applied).unwrap();
         let is_found = |index: &u64| found.candidates(&id(*index)).any(|at| at == *index);
         let all = (0..=1000).filter(is_found);
-        // Any place may be a candidate by chance.
+        // Any index may be a false positive.
         all.filter(|index| read_record_at(db, &id(*index), *index).unwrap().is_some())
             .collect()
     }
@@ -392,7 +396,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
-        /// Entries that are not remembered make gaps.
+        /// Entries without an idempotency record leave gaps.
         #[test]
         fn a_request_gets_its_own_outcome_and_answer_whatever_the_batches(
             entries in vec(proptest::option::weighted(0.98, (outcome(), vec(any::<u8>(), 0..3))), 0..200),
@@ -401,7 +405,7 @@ mod tests {
         ) {
             let dir = tempfile::tempdir().unwrap();
             let db = rocks::open(dir.path()).unwrap();
-            // A neighbour of their rows.
+            // This key sorts next to the request rows.
             db.put_cf(cf(&db, CF_META).unwrap(), keys::META_INSTALLED, "an id").unwrap();
             let entry = |(index, entry): (u64, Option<(ApplyOutcome, Vec<u8>)>)| {
                 entry.map(|(outcome, response)| applied(index, outcome, &response))
@@ -466,7 +470,7 @@ mod tests {
     fn the_oldest_command_that_the_next_entry_remembers_is_found_before_and_after_a_start() {
         let dir = tempfile::tempdir().unwrap();
         let db = Arc::new(rocks::open(dir.path()).unwrap());
-        // Across the end of 32 bits.
+        // The low 32 bits of the index wrap around.
         let first = (3 << 32) - 5;
         let last = first + IDEMPOTENCY_WINDOW_ENTRIES - 2;
         assert!(
@@ -500,7 +504,7 @@ mod tests {
             [rows(keys::request_key), rows(keys::responses_key)]
         };
         let far = IDEMPOTENCY_WINDOW_ENTRIES + 399;
-        // Not looked for between two entries that are so near.
+        // No sweep runs between two entries in the same sweep interval.
         for (before, after, left) in [
             (far - 1, far, 1000_usize),
             (1000, far, 601),

@@ -1,12 +1,9 @@
 //! openraft's state machine trait on [`RaftState`].
 //!
 //! Invariants
-//! - The gate: an entry is applied only once it is durable in the local log, although openraft may know it committed by
-//!   others earlier. Otherwise a flushed state could be ahead of the log after a crash, and the node would have to be
-//!   refused or, worse, would serve older data than it had served before.
+//! - An entry is applied only once it is durable in the local log, although openraft may learn earlier that other nodes have committed it. Otherwise a flushed state could be ahead of the log after a crash, and the node would have to be refused or, worse, would serve older data than it had served before.
 //! - A reply is sent after the batch is visible.
-//! - Nothing follows a restore's commit in its batch: the next entries may empty the family that was live, and readers are told
-//!   of the restore only after the batch is written.
+//! - Nothing follows a restore's commit in its batch: the next entries may empty the family that was live, and readers learn of the restore only after the batch is written.
 //! - A state that waits for a repair is detached (`replace.rs`): its entries stay in the log, and their proposers get no outcome.
 
 use std::{
@@ -45,19 +42,27 @@ use crate::{
     },
 };
 
-/// Entries and bytes applied in one batch; bounds how long the first reply waits.
+/// Maximum entries and bytes applied in one batch; bounds how long the first reply waits.
 const MAX_BATCH_ENTRIES: usize = 512;
 const MAX_BATCH_BYTES: usize = 2 << 20;
 
 type Responder = openraft::storage::ApplyResponder<TypeConfig>;
 
-/// The writer of the state: there is one, owned by openraft.
+/// How far [`StateMachine::apply_entries`] got.
+#[derive(PartialEq, Eq)]
+enum BatchProgress {
+    Complete,
+    /// Damage halted the state before the last entry was applied.
+    Halted,
+}
+
+/// The only writer of the state, owned by openraft.
 pub(crate) struct StateMachine {
     state: Arc<RaftState>,
     log: LogStore,
     /// Damage halts the state instead of failing the call, which would stop the node.
     tolerates_damage: bool,
-    /// Tells, by being dropped, that openraft will not use the stores any more.
+    /// Dropping it signals that openraft no longer uses the stores.
     _in_use: Option<TaskTrackerToken>,
 }
 
@@ -77,7 +82,7 @@ impl StateMachine {
         self
     }
 
-    /// For a node that can repair its state.
+    /// Makes damage halt the state instead of stopping the node. For a node that can repair its state.
     pub(crate) fn tolerating_damage(mut self) -> Self {
         self.tolerates_damage = true;
         self
@@ -87,15 +92,20 @@ impl StateMachine {
     pub(crate) async fn catch_up(&self) -> io::Result<()> {
         loop {
             let mut detached = self.state.apply_gate.detached_through.lock().await;
-            let Some(last) = detached.filter(|_| self.state.accepts_entries()) else {
+            let Some(last) = *detached else {
                 return Ok(());
             };
+            if !self.state.accepts_entries() {
+                return Ok(());
+            }
+
             let applied = self.state.position.borrow().applied;
             let next = applied.map_or(0, |id| id.index + 1);
             if next > last {
                 *detached = None;
                 return Ok(());
             }
+
             let entries = match self.log.read(next, last + 1, MAX_READ_BYTES).await {
                 Ok(entries)
                     if entries
@@ -105,9 +115,10 @@ impl StateMachine {
                     entries
                 }
                 Ok(_) => return Err(io::Error::other(format!("log entry {next} is missing"))),
-                // Only another node's state can get this one past a damaged entry.
+                // Only another node's state can get this node past a damaged entry.
                 Err(error) => return self.halt_on_damage(error),
             };
+
             let batch = entries.into_iter().map(|entry| (entry, None));
             self.apply_entries(batch.collect()).await?;
             drop(detached);
@@ -115,7 +126,7 @@ impl StateMachine {
         }
     }
 
-    /// Halts the state if `error` is damage; any other error is returned.
+    /// Halts the state if `error` indicates damage and damage is tolerated. Otherwise returns the error.
     fn halt_on_damage(&self, error: io::Error) -> io::Result<()> {
         let generation = self.state.generation().map_err(io::Error::other)?;
         if !self.tolerates_damage || !generation.health.mark_if_damage(&error) {
@@ -152,26 +163,28 @@ impl StateMachine {
         self.log.wait_durable(last).await?;
         let mut detached = self.state.apply_gate.detached_through.lock().await;
         let is_attached = detached.is_none() && self.state.accepts_entries();
-        if !is_attached || !self.apply_entries(batch).await? {
+        if !is_attached || self.apply_entries(batch).await? == BatchProgress::Halted {
             *detached = Some(last);
         }
         Ok(())
     }
 
-    /// Returns `false` if the state has halted before the last of them.
-    async fn apply_entries(&self, batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<bool> {
+    async fn apply_entries(
+        &self,
+        batch: Vec<EntryResponder<TypeConfig>>,
+    ) -> io::Result<BatchProgress> {
         let mut entries = batch.into_iter().peekable();
         while entries.peek().is_some() {
             match self.apply_until_boundary(&mut entries) {
                 Ok(Some(digest)) => self.state.offer_digest(digest).await,
                 Ok(None) => {}
-                Err(error) => return self.halt_on_damage(error).map(|()| false),
+                Err(error) => return self.halt_on_damage(error).map(|()| BatchProgress::Halted),
             }
         }
-        Ok(true)
+        Ok(BatchProgress::Complete)
     }
 
-    /// Who waits for a digest of the state after this entry.
+    /// Takes the request for a digest of the state after this entry, if there is one.
     fn take_digest_request(
         &self,
         payload: &crate::types::RaftPayload,
@@ -183,19 +196,22 @@ impl StateMachine {
         self.state.digest_requests.remove(&request_id)
     }
 
-    /// Applies `entries` all at once, up to a restore's commit or an entry at which a digest is requested. Returns who has requested it.
+    /// Applies `entries` atomically, up to a restore's commit or an entry at which a digest is requested. Returns that digest request.
     fn apply_until_boundary(
         &self,
         entries: &mut impl ExactSizeIterator<Item = EntryResponder<TypeConfig>>,
     ) -> io::Result<Option<mpsc::Sender<DigestPoint>>> {
-        let (mut digest, wants_digest) = (None, !self.state.digest_requests.is_empty());
-        let (started_at, mut applied_entries) = (Instant::now(), 0);
+        let mut digest = None;
+        let wants_digest = !self.state.digest_requests.is_empty();
+        let started_at = Instant::now();
+        let mut applied_entries = 0;
         let view = DbView(self.state.generation().map_err(io::Error::other)?);
         let mut changes = BatchChanges::with_capacity(
             entries.len(),
             keys::live_family_after(view.restore_count()),
         );
         let mut replies: Vec<(Responder, Applied)> = Vec::new();
+
         for (entry, responder) in entries {
             if wants_digest {
                 digest = self.take_digest_request(&entry.payload);
@@ -207,12 +223,14 @@ impl StateMachine {
                 break;
             }
         }
+
         let purged = self.log.last_purged().map_or(0, |id| id.index);
         self.state.commit(&changes, purged)?;
         instruments().apply.record(seconds(started_at.elapsed()));
         instruments()
             .apply_entries
             .record(count_as_f64(applied_entries));
+
         for (responder, applied) in replies {
             responder.send(applied);
         }
@@ -251,7 +269,7 @@ fn apply_command(
     let command = Command::decode(encoded)
         .map_err(|error| io::Error::other(format!("log entry {index}: {error}")))?;
     let applied = changes.apply(view, index, command)?;
-    // A repeated request gets its first copy's index.
+    // A duplicate request gets the index of its original.
     if !applied.is_applied() || applied.index != index {
         changes.no_effect_indexes.push(index);
     }
@@ -267,8 +285,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok((position.applied, position.membership.clone()))
     }
 
-    /// A panic is an error like any other, which ends the node: openraft would notice the end of its worker only when the
-    /// next entry comes.
+    /// Converts a panic to an error, which stops the node. Otherwise openraft would notice that its worker has died only at the next entry.
     async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
@@ -279,8 +296,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .unwrap_or_else(|_panic| Err(io::Error::other("applying log entries panicked")))
     }
 
-    /// `force` comes from a start without a snapshot. Otherwise the one is meant that was built before openraft was told:
-    /// a failure while building (a full disk) must not reach openraft, which would stop the node.
+    /// openraft sets `force` when it starts without a snapshot. Otherwise the snapshot was built before openraft was triggered, and is only handed over here: a failure while building (a full disk) must not reach openraft, which would stop the node.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<StateSnapshotBuilder> {
         if force {
             return Some(self.get_snapshot_builder().await);
@@ -306,7 +322,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok(())
     }
 
-    /// Never one that lies before what the log has purged: who got that could not be caught up by log afterwards.
+    /// Never returns a snapshot that ends before the log's purge point: its receiver could not catch up from the log afterwards.
     async fn get_current_snapshot(&mut self) -> io::Result<Option<OpenraftSnapshot>> {
         let newest = self.state.snapshots.newest();
         let purged = self.log.last_purged();

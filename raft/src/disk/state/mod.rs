@@ -5,9 +5,8 @@
 //! Invariants
 //! - One write batch holds an apply batch's changes, its last log id, membership and counters: a crash keeps all of it
 //!   or nothing. The WAL is off; what was not flushed is replayed from the log.
-//! - What is visible here was durable in the local log before.
-//! - A restore replaces the whole key space at once: two families of keys, a count of restores that says which one is
-//!   live. A read that a restore has overtaken is done again, so that it sees the old data or the new, never a mix.
+//! - Every visible change was durable in the local log first.
+//! - A restore replaces the whole key space at once: there are two column families, and the restore count determines which one is live. A read that overlaps a restore is retried, so that it sees the old data or the new, never a mix.
 
 pub(super) mod apply;
 mod background_threads;
@@ -50,7 +49,7 @@ use self::{
     generation::StateGeneration,
     replace::ApplyGate,
     row_cache::RowCacheLookup,
-    stored::{applied_index, claim_database, damaged_error, flush},
+    stored::{FlushMode, applied_index, claim_database, damaged_error, flush},
 };
 pub use self::{
     checkpoint::{Checkpoint, CheckpointRow},
@@ -61,6 +60,7 @@ pub use self::{
 pub(crate) use self::{
     digest::{DigestPoint, StateDigest},
     directories::{current_generation, generation_dir},
+    generation_health::AfterClear,
     machine::{OpenraftHandle, StateMachine},
     snapshot::{LocalSnapshots, SnapshotDir},
     stored::{StatePosition, live_family, read_position, read_staging, split_value},
@@ -69,7 +69,7 @@ use crate::{
     disk::{
         identity::RaftIdentity,
         keys::{self, CF_META, FIRST_GENERATION, META_INSTALLED, SNAPSHOT_DIR, STATE_DIR},
-        rocks::{self, cf},
+        rocks::{self, Ownership, cf},
     },
     process::lock,
     types::{
@@ -105,11 +105,11 @@ impl std::fmt::Debug for RaftState {
     }
 }
 
-/// What a read without the disk gives.
+/// The result of a read that uses only the row cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CachedRead<T> {
     Hit(T),
-    /// The database tells, and with it perhaps the disk.
+    /// The database must be read, which may need the disk.
     Miss,
 }
 
@@ -123,8 +123,7 @@ impl<T> From<RowCacheLookup<T>> for CachedRead<T> {
 }
 
 impl RaftState {
-    /// Opens the state of `identity` in data directory `data`, creating it when there is none, and sweeps what a crash
-    /// has left of snapshots and generations.
+    /// Opens the state of `identity` in `data_dir`, creating it when there is none, and removes the snapshots and generations that a crash has left unfinished.
     pub(crate) fn open(data_dir: &Path, identity: &RaftIdentity) -> Result<Self, OpenError> {
         let io_error = |path: &Path| {
             let path = path.to_owned();
@@ -133,10 +132,11 @@ impl RaftState {
         let dir = &data_dir.join(STATE_DIR);
         std::fs::create_dir_all(dir).map_err(io_error(dir))?;
         checkpoint::remove_stale_checkpoints(dir).map_err(io_error(dir))?;
+
         let number = current_generation(dir)?;
         let path = generation_dir(dir, number.unwrap_or(FIRST_GENERATION));
         let db = Arc::new(rocks::open(&path)?);
-        if !rocks::check_identity(&db, &path, identity)? {
+        if rocks::check_identity(&db, &path, identity)? == Ownership::Unclaimed {
             if number.is_some() {
                 return Err(OpenError::Damaged {
                     path,
@@ -148,6 +148,7 @@ impl RaftState {
         if number.is_none() {
             set_current(dir, FIRST_GENERATION).map_err(io_error(dir))?;
         }
+
         let damaged = |error: io::Error| OpenError::Damaged {
             path: path.clone(),
             why: error.to_string(),
@@ -155,6 +156,7 @@ impl RaftState {
         let position = read_position(&db).map_err(damaged)?;
         let number = number.unwrap_or(FIRST_GENERATION);
         let generation = StateGeneration::new(number, db, &position).map_err(damaged)?;
+
         remove_leftovers(data_dir, dir, number).map_err(io_error(dir))?;
         let root = data_dir.join(SNAPSHOT_DIR);
         let snapshots = LocalSnapshots::open(root.clone(), identity).map_err(io_error(&root))?;
@@ -192,15 +194,15 @@ impl RaftState {
         self.read_live_family(None, |live, family| live.get(family, key))
     }
 
-    /// As [`RaftState::get`], for a reader that knows the data of the time when there had been `restores` restores.
+    /// Like [`RaftState::get`], for a reader that expects the restore count to be `restores`.
     ///
     /// # Errors
-    /// Also `Superseded` when there is other data now.
+    /// Also `Superseded` when a restore has replaced the data.
     pub fn get_at(&self, restores: u64, key: &[u8]) -> Result<Option<(u64, Bytes)>, StateError> {
         self.read_live_family(Some(restores), |live, family| live.get(family, key))
     }
 
-    /// As [`RaftState::get_at`], without the disk.
+    /// Like [`RaftState::get_at`], using only the row cache.
     pub(crate) fn get_cached(
         &self,
         restores: u64,
@@ -209,7 +211,7 @@ impl RaftState {
         self.read_live_family(Some(restores), |live, _| Ok(live.row_cache.get(key).into()))
     }
 
-    /// As [`RaftState::mod_index`], without the disk.
+    /// Like [`RaftState::mod_index`], using only the row cache.
     pub(crate) fn mod_index_cached(
         &self,
         key: &[u8],
@@ -217,15 +219,14 @@ impl RaftState {
         self.read_live_family(None, |live, _| Ok(live.row_cache.mod_index(key).into()))
     }
 
-    /// Says that the caller keeps the value under `key` in memory itself: until it is read or written again, only its index is cached.
+    /// Evicts the value under `key` because the caller caches it itself. Until it is read or written again, only its index is cached.
     pub fn release(&self, key: &[u8]) {
         if let Some(generation) = self.live.load().as_ref() {
             generation.row_cache.release(key);
         }
     }
 
-    /// What became of the last command with this request id, and its answer, as a repetition would get them; `None` if this node has
-    /// applied none, or so long ago that it is forgotten.
+    /// The outcome and response of the last command with this request id, as a duplicate would get them; `None` if this node has applied no such command, or its record has expired.
     ///
     /// # Errors
     /// `Closed` during shutdown; `Read` when the disk or the data fails.
@@ -233,12 +234,12 @@ impl RaftState {
         let live = self.live.load();
         let generation = live.as_ref().ok_or(StateError::Closed)?;
         let record = generation.guarded_read(|| generation.idempotency_record(request_id))?;
-        // Asked afterwards: what goes while it is read is forgotten by then.
+        // Check expiry after the read: a record that was deleted during the read has expired by then.
         let next = self.readable_index() + 1;
         Ok(record.filter(|original| !apply::is_outside_idempotency_window(original.index, next)))
     }
 
-    /// The log indexes and [answers](crate::Command::answer) of up to `limit` commands after `index` whose outcomes are stored.
+    /// The log indexes and [responses](crate::Command::answer) of up to `limit` commands after `index` whose outcomes are stored.
     pub(crate) fn responses_after(
         &self,
         index: u64,
@@ -250,7 +251,7 @@ impl RaftState {
             .guarded_read(|| idempotency::responses_after(&generation.db, index, limit))?)
     }
 
-    /// The log index of the last write of `key`: without its value, however large.
+    /// The log index of the last write of `key`, without returning its value, which may be large.
     ///
     /// # Errors
     /// `Closed` during shutdown; `Read` when the disk or the data fails.
@@ -271,10 +272,10 @@ impl RaftState {
         self.list_keys(None, prefix, after, limit)
     }
 
-    /// As [`RaftState::keys`], for a reader that knows the data of the time when there had been `restores` restores.
+    /// Like [`RaftState::keys`], for a reader that expects the restore count to be `restores`.
     ///
     /// # Errors
-    /// Also `Superseded` when there is other data now.
+    /// Also `Superseded` when a restore has replaced the data.
     pub fn keys_at(
         &self,
         restores: u64,
@@ -296,8 +297,9 @@ impl RaftState {
             Some(after) if after >= prefix => [after, &[0]].concat(),
             _ => prefix.to_vec(),
         };
+
         self.read_live_family(restores, |StateGeneration { db, .. }, family| {
-            // Values are not copied.
+            // A raw iterator does not copy the values.
             let mut rows =
                 db.raw_iterator_cf_opt(cf(db, family)?, rocks::prefix_read_options(prefix));
             rows.seek(&start);
@@ -313,12 +315,12 @@ impl RaftState {
         })
     }
 
-    /// Shows `visit` the keys that start with `prefix`, in byte order and all as of one moment, for a reader that knows the data of
-    /// the time when there had been `restores` restores. After each it says what comes next: the following key, the first one that
-    /// sorts after the bytes it gives, or nothing more. The moment's data are kept on the disk as long as that takes.
+    /// Calls `visit` with the keys that start with `prefix`, in byte order and from one consistent view, for a reader that expects the restore count to be `restores`. The view's data stays on disk until the walk ends.
+    ///
+    /// `visit` returns `Continue(None)` for the next key, `Continue(Some(bytes))` to skip to the first key after `bytes`, or `Break` to stop.
     ///
     /// # Errors
-    /// Those of [`RaftState::get_at`]; what was shown is then worth nothing.
+    /// Those of [`RaftState::get_at`]. The keys visited so far must then be discarded.
     pub fn walk_at(
         &self,
         restores: u64,
@@ -340,7 +342,7 @@ impl RaftState {
         })
     }
 
-    /// Reads the live family; again when a restore has overtaken the read, since what it read may be half emptied.
+    /// Reads the live family. Retries if a restore was committed during the read, because the family may have been half emptied.
     fn read_live_family<T>(
         &self,
         expected_restores: Option<u64>,
@@ -370,20 +372,20 @@ impl RaftState {
         }
     }
 
-    /// Id of the last restore that was carried out.
+    /// Id of the last committed restore.
     #[must_use]
     pub fn last_restore(&self) -> Option<[u8; 16]> {
         let (count, id) = self.position.borrow().last_restore;
         (count > 0).then_some(id)
     }
 
-    /// Id of the restore that has begun and not ended.
+    /// Id of the restore in progress.
     #[must_use]
     pub fn staged_restore(&self) -> Option<[u8; 16]> {
         self.position.borrow().staging
     }
 
-    /// Resolves when [`RaftState::restores`] is not `known`, with what it is. May be dropped.
+    /// Waits until [`RaftState::restores`] differs from `known_restores`, and returns the new count. Cancel-safe.
     pub async fn wait_for_restore(&self, known_restores: u64) -> u64 {
         let mut position = self.position.subscribe();
         loop {
@@ -392,7 +394,7 @@ impl RaftState {
                 return count;
             }
             if position.changed().await.is_err() {
-                // The sender is this state's own.
+                // Unreachable: the sender is a field of `self`.
                 std::future::pending().await
             }
         }
@@ -410,28 +412,27 @@ impl RaftState {
         applied.map_or(0, |id| id.leader_id.term)
     }
 
-    /// Log index up to which entries that this node applies may be seen here: ahead of [`RaftState::applied`] while a batch is written.
+    /// Highest log index whose changes readers may see. It is ahead of [`RaftState::applied`] while a batch is written.
     pub(crate) fn readable_index(&self) -> u64 {
         self.readable_index.load(Ordering::SeqCst)
     }
 
-    /// Number of `Put` operations ever applied, of [answers](crate::Command::answer) that went with them, and of what
-    /// [`lost_puts`](crate::Command::lost_puts) told of: the same on every node at the same index.
+    /// Number of `Put` operations ever applied, plus the stored [responses](crate::Command::answer) and the reported [`lost_puts`](crate::Command::lost_puts). It is the same on every node at the same index.
     #[must_use]
     pub fn put_count(&self) -> u64 {
         self.position.borrow().put_count
     }
 
-    /// What the database takes up; zeroes once it is closed.
+    /// Disk and memory usage of the database; all zero once it is closed.
     pub(crate) fn database_size(&self) -> rocks::DatabaseSize {
         self.db()
             .map_or_else(|_| Default::default(), |db| rocks::database_size(&db))
     }
 
-    /// Has the memtables flushed in the background. Blocks while RocksDB has too many files to merge.
+    /// Starts a background flush of the memtables. Blocks while RocksDB has too many files to compact.
     pub(crate) fn begin_flush(&self) -> io::Result<()> {
         let db = self.db().map_err(io::Error::other)?;
-        flush(&db, false)
+        flush(&db, FlushMode::Background)
     }
 
     pub(crate) fn position(&self) -> watch::Receiver<StatePosition> {
@@ -448,7 +449,7 @@ impl RaftState {
         Ok(Arc::clone(&generation.db))
     }
 
-    /// Id of the last entry of the snapshot that the live generation was made from.
+    /// Id of the last entry of the snapshot that the live generation was installed from.
     pub(crate) fn installed_log_id(&self) -> io::Result<Option<LogId>> {
         let db = self.db().map_err(io::Error::other)?;
         let stored = db
@@ -461,7 +462,7 @@ impl RaftState {
             .map_err(|_| damaged_error("the installed log id"))
     }
 
-    /// `name` in the data directory.
+    /// The path of `name` in the data directory.
     pub(crate) fn data_path(&self, name: &str) -> PathBuf {
         self.dir.with_file_name(name)
     }
@@ -472,14 +473,12 @@ impl RaftState {
         let live = live
             .as_ref()
             .map(|live| generation_dir(&self.dir, live.number));
-        let local_snapshot = self.snapshots.all();
-        let snapshots = local_snapshot
-            .iter()
-            .map(|local_snapshot| local_snapshot.path.clone());
-        live.into_iter().chain(snapshots).collect()
+        let snapshots = self.snapshots.all();
+        let snapshot_dirs = snapshots.iter().map(|snapshot| snapshot.path.clone());
+        live.into_iter().chain(snapshot_dirs).collect()
     }
 
-    /// Installs the newest snapshot if the state is behind it: an installation that a crash has interrupted. Blocks.
+    /// Completes an installation that a crash has interrupted: installs the newest snapshot if the state is behind it. Blocks.
     pub(crate) fn finish_install(&self) -> io::Result<()> {
         match self.snapshots.newest() {
             Some(newest) if newest.meta.last_log_id > self.position.borrow().applied => {
@@ -493,27 +492,29 @@ impl RaftState {
     /// Flushes and closes the database; later calls fail. Blocks up to a few seconds for readers to finish.
     pub(crate) fn close(&self) {
         let live = {
-            // A repair that is replacing the generation would open the state again.
+            // Without the lock, a repair that is replacing the generation would open the state again.
             let _building = lock(&self.snapshot_build_lock);
             self.live.swap(None)
         };
         let Some(generation) = live else {
             return;
         };
-        if let Err(error) = flush(&generation.db, true) {
+
+        if let Err(error) = flush(&generation.db, FlushMode::Wait) {
             // Nothing is lost: the next start replays the log from the last flush.
             tracing::warn!(%error, "flushing the state at shutdown failed");
         }
+
         let db = Arc::clone(&generation.db);
         drop(generation);
-        // Should space be given back just now: the rest of it comes with the next restore.
+        // This may cancel a compaction that frees disk space. The next restore frees the rest.
         db.cancel_all_background_work(false);
         self.background_threads.join_all();
         rocks::close_when_unshared(db);
     }
 }
 
-/// Without [`RaftState::close`] what is not flushed yet may be lost; the next start replays the log.
+/// Without [`RaftState::close`], unflushed changes may be lost; the next start replays them from the log.
 impl Drop for RaftState {
     fn drop(&mut self) {
         if let Some(generation) = self.live.load().as_ref() {
@@ -523,9 +524,9 @@ impl Drop for RaftState {
     }
 }
 
-/// Goes on to the first row after `past`.
+/// Advances `rows` to the first row after `past`.
 fn seek_past(rows: &mut DBRawIterator<'_>, past: &[u8]) {
-    // Few rows cost less than a search.
+    // Stepping over a few rows is cheaper than a seek.
     for _ in 0..16 {
         rows.next();
         if rows.key().is_none_or(|key| key > past) {
@@ -535,7 +536,7 @@ fn seek_past(rows: &mut DBRawIterator<'_>, past: &[u8]) {
     rows.seek([past, &[0]].concat());
 }
 
-/// Removes what only a crash leaves: generations that are not the live one, a half-received snapshot.
+/// Removes the leftovers of a crash: generations other than the live one, and a partly received snapshot.
 fn remove_leftovers(data_dir: &Path, dir: &Path, live: u64) -> io::Result<()> {
     for number in list_generations(dir)? {
         if number != live {

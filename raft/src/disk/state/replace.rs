@@ -1,10 +1,9 @@
 //! Replaces a damaged state by an intact copy, without openraft, which only installs snapshots that are ahead of its commit index.
 //!
-//! While the state cannot follow the log it is *detached*: [`StateMachine`](super::StateMachine) reports committed entries as applied and leaves
-//! them in the log. So the node goes on voting and acknowledging entries. Afterwards they are applied from the log.
+//! While the state cannot follow the log it is *detached*: [`StateMachine`](super::StateMachine) reports committed entries as applied and leaves them in the log. So the node continues to vote and to acknowledge entries. Afterwards they are applied from the log.
 //!
 //! Invariants
-//! - The log is purged only behind a snapshot of the state, so it holds every entry that a detached state lacks.
+//! - The log is purged only up to a snapshot of the state, so it holds every entry that a detached state lacks.
 //! - While Raft runs, the replacement is neither behind what readers have seen nor ahead of what is committed and durable here.
 //! - The damaged generation is removed only after a verified one is live.
 
@@ -46,10 +45,10 @@ use crate::{
 /// Number of the empty generation that stands in for one that did not open. `CURRENT` never names it.
 const PLACEHOLDER_GENERATION: u64 = 0;
 
-/// How the state relates to the entries that openraft has committed.
+/// Controls whether the entries that openraft has committed are applied to the state.
 #[derive(Debug, Default)]
 pub(super) struct ApplyGate {
-    /// Held by whoever changes the state. `Some`: the state is detached, and this is the last entry that was reported as applied.
+    /// Locked while the state is changed. `Some`: the state is detached, and this is the last entry that was reported as applied.
     pub(super) detached_through: Arc<Mutex<Option<u64>>>,
     paused: AtomicBool,
 }
@@ -80,7 +79,7 @@ impl RaftState {
         detached.unwrap_or_else(|| self.applied())
     }
 
-    /// Makes a peer's snapshot the state and the kept snapshot.
+    /// Installs a peer's snapshot as both the state and the local snapshot.
     pub(crate) async fn replace_with_snapshot(
         self: &Arc<Self>,
         meta: RaftSnapshotMeta,
@@ -90,7 +89,7 @@ impl RaftState {
             .lock_owned()
             .await;
         let state = Arc::clone(self);
-        // The lock goes along: this runs to its end even if the caller is dropped.
+        // The lock moves into the closure, which runs to completion even if the caller is cancelled.
         run_blocking_io(move || {
             let _building = lock(&state.snapshot_build_lock);
             let index = meta.last_log_id.map_or(0, |id| id.index);
@@ -102,6 +101,7 @@ impl RaftState {
             {
                 return Err(io::Error::other("the state has moved past the snapshot"));
             }
+
             let old_generation = state.generation().map_err(io::Error::other)?.number;
             snapshot::install_blocking(&state, &meta, SnapshotDir::Received(Box::new(received)))?;
             state.readable_index.fetch_max(index, Ordering::SeqCst);
@@ -111,8 +111,7 @@ impl RaftState {
         .await
     }
 
-    /// A withheld, empty state in place of one that did not open, whose files stay as they are. It reports the position of the kept
-    /// snapshot, from which the log is complete.
+    /// Opens a withheld, empty state in place of one that did not open, whose files are left unchanged. It reports the position of the local snapshot, after which the log is complete.
     pub(crate) fn open_placeholder(
         data_dir: &Path,
         identity: &RaftIdentity,
@@ -123,17 +122,19 @@ impl RaftState {
             path: dir.clone(),
             source,
         };
+
         let snapshots =
             LocalSnapshots::open(data_dir.join(SNAPSHOT_DIR), identity).map_err(io_error)?;
         let meta = snapshots
             .newest()
-            .map(|local_snapshot| local_snapshot.meta.clone());
-        let meta = meta.unwrap_or_default();
+            .map(|local_snapshot| local_snapshot.meta.clone())
+            .unwrap_or_default();
         let position = StatePosition {
             applied: meta.last_log_id,
             membership: meta.last_membership,
             ..StatePosition::default()
         };
+
         let path = generation_dir(&dir, PLACEHOLDER_GENERATION);
         remove_dir(&path).map_err(io_error)?;
         let db = Arc::new(rocks::open(&path)?);
@@ -144,8 +145,7 @@ impl RaftState {
         Ok(Self::new(dir, identity, generation, position, snapshots))
     }
 
-    /// Goes back to the kept snapshot, or to an empty state if the log was never `purged`; Raft applies the log from there. Only before
-    /// Raft starts, and only with an intact log. Blocks.
+    /// Resets the state to the local snapshot, or to an empty state if the log was never `purged`; Raft applies the log from there. Call it only before Raft starts, and only with an intact log. Blocks.
     pub(crate) fn rebuild(&self, purged: Option<LogId>) -> io::Result<()> {
         let old_generation = self.generation().map_err(io::Error::other)?.number;
         let local_snapshot = self.snapshots.newest();
@@ -163,13 +163,14 @@ impl RaftState {
             Err(_) if purged.is_none() => snapshot::install_empty(self)?,
             installed => installed?,
         }
+
         self.readable_index.store(self.applied(), Ordering::SeqCst);
         self.remove_unopened_generation(old_generation);
         snapshot::increment(&self.counters.rebuilt, 1);
         Ok(())
     }
 
-    /// After generation `old` was replaced: if it was the placeholder, removes the generation that it stood in for.
+    /// Call after `old_generation` was replaced. If it was the placeholder, removes the generation that it stood in for.
     fn remove_unopened_generation(&self, old_generation: u64) {
         let (PLACEHOLDER_GENERATION, Ok(live)) = (old_generation, self.generation()) else {
             return;
@@ -179,7 +180,10 @@ impl RaftState {
             unopened.try_for_each(|number| remove_dir(&generation_dir(&self.dir, number)))
         });
         if let Err(error) = removed {
-            tracing::warn!(%error, "failed to remove the damaged state; it is removed at the next start");
+            tracing::warn!(
+                %error,
+                "failed to remove the damaged state; it is removed at the next start"
+            );
         }
     }
 }

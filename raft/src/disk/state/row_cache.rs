@@ -1,16 +1,12 @@
 //! A cache of recently read rows of the live family, so that most reads need neither the disk nor another thread.
 //!
-//! Rows, and not the blocks of files that RocksDB would keep: stored names are encrypted, so a row that is read often lies anywhere
-//! among those that never are.
+//! It caches rows, not RocksDB's file blocks: stored names are encrypted, so frequently read rows are scattered among rows that are never read.
 //!
 //! Invariants
-//! - What is found here is never behind the database, nor ahead of it: while a batch is written, the rows in it go on being read from
-//!   there. A value that is cached under its log index could otherwise be taken for the newest when a newer one can be read
-//!   already, and what is put together from several rows under one such index could be a mix.
-//! - What a reader finds in the database is kept only if no batch that touches the row's shard was begun or ended since the reader
-//!   looked here: it could be what was there before.
-//! - After a write that failed, the shards of its rows take nothing more in: what the database holds is unknown.
-//! - At most as many bytes as [`set_cache_size`] says, as far as that can be reckoned.
+//! - The cache is never behind or ahead of the database: while a batch is written, its rows are read from the database. Otherwise a value cached under its log index could be taken for the newest when a newer one is already readable, and a result assembled from several rows under one such index could be inconsistent.
+//! - A row read from the database is cached only if no batch that touches its shard began or ended since the cache miss. Otherwise it could be stale.
+//! - After a failed write, the shards of its rows accept no new rows, because the content of the database is unknown.
+//! - The estimated size is at most the limit from [`set_cache_size`].
 
 use std::{
     array,
@@ -26,32 +22,29 @@ use quick_cache::{DefaultHashBuilder, Weighter, unsync};
 
 use super::apply::StateChange;
 
-/// What is stored under a key, with the log index of its last write; `None`: nothing.
+/// A key's `mod_index` and value; `None`: the key does not exist.
 pub(super) type VersionedRow = Option<(u64, Bytes)>;
 
-/// Unless it is set: a hundred and thirty thousand values of 256 bytes. With many small rows first and large ones later, half as much again: the tables do
-/// not shrink.
+/// Enough for 130,000 values of 256 bytes. If many small rows are followed by large ones, usage can be 50 % higher, because the hash tables do not shrink.
 const DEFAULT_CAPACITY_BYTES: u64 = 64 << 20;
-/// Of a larger value only the index of its write is kept: it would take the place of hundreds, and handing a read to another thread is
-/// the least of what it costs.
+/// For a larger value only its `mod_index` is cached: it would displace hundreds of rows, and the switch to a blocking thread is the smallest part of the cost of reading it.
 const MAX_CACHED_VALUE_BYTES: usize = 64 << 10;
-/// A larger value is copied here only when it is read: not when it is written, or its index is asked for. Copies that are made in a burst
-/// of writes lie scattered among the buffers of its requests, whose memory the allocator then cannot give back.
+/// A larger value is cached only when it is read, not when it is written or its `mod_index` is queried. Copies made during a burst of writes are scattered among the request buffers, whose memory the allocator then cannot release.
 const MAX_UNREAD_VALUE_BYTES: usize = 4 << 10;
-/// What a row takes besides key and value, bytes, roughly.
+/// Approximate memory of a cached row in addition to key and value.
 const ROW_OVERHEAD_BYTES: usize = 192;
-/// Readers wait for a writer in one of them; a bit each in [`InFlightBatch`].
+/// A writer blocks the readers of only one shard. Each shard has one bit in [`InFlightBatch`].
 const SHARD_COUNT: usize = 64;
 const _: () = assert!(SHARD_COUNT <= u64::BITS as usize);
 
 static CAPACITY_BYTES: AtomicU64 = AtomicU64::new(DEFAULT_CAPACITY_BYTES);
 
-/// Sets how many bytes of recently read rows each state that this process opens from now on keeps in memory.
+/// Sets the row cache's capacity in bytes for each state that this process opens from now on.
 pub fn set_cache_size(bytes: u64) {
     CAPACITY_BYTES.store(bytes, Ordering::Relaxed);
 }
 
-/// See the module's description.
+/// A sharded cache of the live family's rows.
 pub(super) struct RowCache {
     shards: [RwLock<RowCacheShard>; SHARD_COUNT],
     hasher: DefaultHashBuilder,
@@ -59,22 +52,22 @@ pub(super) struct RowCache {
 
 struct RowCacheShard {
     rows: unsync::Cache<Box<[u8]>, CachedRow, RowWeighter>,
-    /// Batches that have begun or ended to be written, of those that touch this shard: odd while one is.
+    /// Incremented at the beginning and the end of each batch that touches this shard, so it is odd while one is being written.
     write_sequence: u64,
 }
 
 #[derive(PartialEq, Eq)]
 enum CachedRow {
-    /// Nothing too: clients ask again for what is not there yet.
+    /// Absent keys are cached too, because clients poll for keys that do not exist yet.
     Value(VersionedRow),
-    /// The log index of the write of a value that is large, or was released.
+    /// Only the `mod_index` of a value that is large or was released.
     IndexOnly(u64),
     /// In the batch that is being written.
     BeingWritten,
 }
 
 impl CachedRow {
-    /// A copy, up to `largest` bytes: `value` is a piece of a block, or of an entry's megabytes.
+    /// Copies the value if it has at most `max_value_bytes`. It is not shared, because it is a slice of a block or of a log entry of megabytes.
     fn from_row(row: Option<(u64, &[u8])>, max_value_bytes: usize) -> Self {
         match row {
             Some((index, value)) if value.len() > max_value_bytes => Self::IndexOnly(index),
@@ -97,29 +90,29 @@ impl Weighter<Box<[u8]>, CachedRow> for RowWeighter {
     }
 }
 
-/// What a look gives.
+/// The result of a cache lookup.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RowCacheLookup<T> {
     Hit(T),
-    /// The database has it. With the ticket what it says may be kept.
+    /// The database must be read. The ticket allows the result to be cached with [`RowCache::fill`].
     Miss(CacheFillTicket),
 }
 
-/// What of a reader's find may be kept.
+/// The conditions under which a row read after a cache miss may be cached.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct CacheFillTicket {
-    /// [`RowCacheShard::write_sequence`] when it looked; `None`: nothing is to be kept.
+    /// [`RowCacheShard::write_sequence`] at the time of the miss; `None`: the row must not be cached.
     write_sequence: Option<u64>,
-    /// Of a value with more bytes, only the index.
+    /// For a larger value only the `mod_index` is cached.
     max_value_bytes: usize,
 }
 
 /// A batch that is being written.
 #[must_use]
 pub(super) struct InFlightBatch {
-    /// Its shards, a bit each.
+    /// Bit mask of the shards that it touches.
     touched_shards: u64,
-    /// Which of its changes are to rows that were here.
+    /// Positions of its changes that affect cached rows.
     cached_changes: Vec<usize>,
 }
 
@@ -149,13 +142,13 @@ impl Default for RowCache {
 impl RowCache {
     /// Number of the shard of `key`, and the shard itself.
     fn shard(&self, key: &[u8]) -> (usize, &RwLock<RowCacheShard>) {
-        // Not of the bits that the shard's own table goes by, which hashes in the same way.
+        // Avoid the bits that the shard's own table uses, because it has the same hasher.
         let shard_index = (self.hasher.hash_one(key) >> 32) as usize % SHARD_COUNT;
         #[expect(clippy::indexing_slicing, reason = "a remainder")]
         (shard_index, &self.shards[shard_index])
     }
 
-    /// `take`: what is wanted of what is known, if that is enough. `largest`: see [`CacheFillTicket`].
+    /// Looks up `key`. `extract` returns `None` if the cached row lacks what the caller needs. For `max_value_bytes` see [`CacheFillTicket`].
     fn lookup<T>(
         &self,
         key: &[u8],
@@ -164,8 +157,12 @@ impl RowCache {
     ) -> RowCacheLookup<T> {
         let (_, shard) = self.shard(key);
         let shard = shard.read().unwrap_or_else(PoisonError::into_inner);
-        let write_sequence =
-            Some(shard.write_sequence).filter(|write_sequence| write_sequence.is_multiple_of(2));
+        let is_being_written = !shard.write_sequence.is_multiple_of(2);
+        let write_sequence = if is_being_written {
+            None
+        } else {
+            Some(shard.write_sequence)
+        };
         let hit = shard.rows.get(key).and_then(extract);
         hit.map_or(
             RowCacheLookup::Miss(CacheFillTicket {
@@ -193,8 +190,7 @@ impl RowCache {
         })
     }
 
-    /// Keeps what a reader with `ticket` has found in the database. `is_live`: whether the family that it read is still the live one,
-    /// asked for when no batch can begin or end to be written meanwhile.
+    /// Caches a row that was read from the database, if `ticket` is still valid. `is_live` reports whether the family that was read is still the live one; it is called under the shard's lock, when no batch can begin or end.
     pub(super) fn fill(
         &self,
         key: &[u8],
@@ -223,7 +219,7 @@ impl RowCache {
         }
     }
 
-    /// Before `changes` are written. `live`: the family that is live now. `restored`: they make the other one live.
+    /// Call before `changes` are written. `live` is the current live family; `restored` means that the changes make the other one live.
     pub(super) fn begin_write(
         &self,
         changes: &[StateChange],
@@ -234,6 +230,7 @@ impl RowCache {
             touched_shards: 0,
             cached_changes: Vec::new(),
         };
+
         if restored {
             for shard in &self.shards {
                 let mut shard = lock_for_write(shard);
@@ -243,6 +240,7 @@ impl RowCache {
             batch.touched_shards = u64::MAX;
             return batch;
         }
+
         for (change_index, change) in changes.iter().enumerate() {
             let Some((key, _)) = row_after_change(change, live) else {
                 continue;
@@ -261,9 +259,9 @@ impl RowCache {
         batch
     }
 
-    /// After `changes` are written, and the family that is live from now on is known. `live`: as for [`RowCache::begin_write`].
+    /// Call after `changes` are written and the new live family is published. `live` is the same as for [`RowCache::begin_write`].
     pub(super) fn end_write(&self, changes: &[StateChange], live: &str, batch: InFlightBatch) {
-        // The last one first: what an earlier change has put under the same key can be read nowhere.
+        // In reverse order: an earlier value for the same key in this batch must never be visible.
         for change_index in batch.cached_changes.into_iter().rev() {
             let change = changes.get(change_index);
             let Some((key, row)) = change.and_then(|change| row_after_change(change, live)) else {
@@ -276,11 +274,11 @@ impl RowCache {
             let (_, shard) = self.shard(key);
             let mut shard = lock_for_write(shard);
             if shard.rows.peek(&key[..]) == Some(&CachedRow::BeingWritten) {
-                // Others go if it has grown, unlike with `peek_mut`; they may be in the batch too. That it is written makes it no more
-                // wanted. Should it be too heavy, with its key, it is gone now.
+                // Unlike `peek_mut`, `replace` evicts other rows if this one has grown, possibly rows of this batch. A write does not count as a use. A row that is too heavy, including its key, is dropped.
                 drop(shard.rows.replace(key[..].into(), cached, true));
             }
         }
+
         for (shard_index, shard) in self.shards.iter().enumerate() {
             if batch.touched_shards & (1 << shard_index) != 0 {
                 lock_for_write(shard).write_sequence += 1;
@@ -293,7 +291,7 @@ fn lock_for_write(shard: &RwLock<RowCacheShard>) -> RwLockWriteGuard<'_, RowCach
     shard.write().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The row that `change` writes in family `live`, and what it is afterwards.
+/// The key that `change` writes in family `live`, and its row afterwards.
 fn row_after_change<'a>(
     change: &'a StateChange,
     live: &str,
@@ -308,7 +306,7 @@ fn row_after_change<'a>(
         StateChange::Delete { family, key } if *family == live => Some((key, None)),
         StateChange::Put { .. }
         | StateChange::Delete { .. }
-        // Never the family that is live.
+        // The live family is never cleared.
         | StateChange::Clear { .. }
         | StateChange::Staging(_)
         | StateChange::Restored { .. }

@@ -1,6 +1,6 @@
 //! Verifies every block checksum of the state or a snapshot, reading from the disk and not from a cache.
 //!
-//! In: a database directory that nobody writes to. Out: the position that it holds, or the error of the first bad block.
+//! In: a database directory that is not being written. Out: its position, or the error of the first bad block.
 
 use std::{io, path::Path};
 
@@ -14,7 +14,7 @@ use crate::disk::{rocks, throttle::ReadThrottle};
 impl RaftState {
     /// Verifies the live state through a checkpoint, and marks it if it is damaged. Blocks.
     pub(crate) fn scrub(&self, throttle: ReadThrottle<'_>) -> io::Result<()> {
-        // Before the generation: a newer one is never behind it.
+        // Read the position before loading the generation: a newer generation is never behind it.
         let applied = self.position.borrow().applied;
         let generation = self.generation().map_err(io::Error::other)?;
         let health = std::sync::Arc::clone(&generation.health);
@@ -22,7 +22,7 @@ impl RaftState {
         let checkpoint_dir = CheckpointDir::create(self, &generation.db);
         drop(generation);
         let verified = checkpoint_dir.and_then(|checkpoint_dir| {
-            // RocksDB takes a damaged last record of the manifest for a torn one, and opens the state before it.
+            // RocksDB treats a damaged last record of the manifest as torn, and opens the state from before it.
             if verify_database(checkpoint_dir.path(), throttle)?.applied < applied {
                 return Err(damaged_error("the manifest"));
             }

@@ -1,4 +1,4 @@
-//! Reads what a state's database holds: rows, and the bookkeeping beside them. Claims and flushes it.
+//! Reads rows and bookkeeping from a state's database. Also claims and flushes the database.
 //!
 //! Invariant: bytes that do not parse are an error that names them, never a default.
 
@@ -24,13 +24,13 @@ use crate::{
     },
 };
 
-/// How far the state is.
+/// The state's last applied entry, and its bookkeeping at that entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StatePosition {
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
     pub(crate) put_count: u64,
-    /// Restores ever carried out, and the last one's id.
+    /// The number of committed restores, and the last one's id.
     pub(crate) last_restore: (u64, [u8; 16]),
     /// Id of the restore in progress.
     pub(crate) staging: Option<[u8; 16]>,
@@ -61,7 +61,7 @@ pub(crate) fn applied_index(position: &StatePosition) -> u64 {
     position.applied.map_or(0, |id| id.index)
 }
 
-/// What the database has under `key` in `family`.
+/// Reads the stored bytes under `key` in `family`, bypassing the row cache.
 pub(crate) fn read_raw<'db>(
     db: &'db DB,
     family: &'static str,
@@ -76,7 +76,7 @@ pub(crate) fn parse_mod_index(stored: Option<&[u8]>) -> io::Result<Option<u64>> 
     Ok(parts.map(|(mod_index, _)| mod_index))
 }
 
-/// Restores so far and the last one's id.
+/// Reads the number of restores and the last one's id.
 fn read_last_restore(db: &DB) -> io::Result<(u64, [u8; 16])> {
     let stored = db
         .get_pinned_cf(cf(db, CF_META)?, META_RESTORED)
@@ -136,17 +136,25 @@ pub(crate) fn read_position(db: &DB) -> io::Result<StatePosition> {
     Ok(position)
 }
 
-/// Makes a new database this node's, durably.
+/// Durably marks a new database as belonging to this node.
 pub(super) fn claim_database(db: &DB, identity: &RaftIdentity) -> io::Result<()> {
     let value = keys::format_value(&identity.cluster_id, identity.raft_id);
     db.put_cf_opt(cf(db, CF_META)?, META_FORMAT, value, &without_wal())
         .map_err(io::Error::other)?;
-    flush(db, true)
+    flush(db, FlushMode::Wait)
 }
 
-pub(super) fn flush(db: &DB, wait: bool) -> io::Result<()> {
+/// Whether [`flush`] returns only when the flush is complete.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FlushMode {
+    Wait,
+    Background,
+}
+
+/// Flushes the memtables of all column families to table files.
+pub(super) fn flush(db: &DB, mode: FlushMode) -> io::Result<()> {
     let mut options = FlushOptions::default();
-    options.set_wait(wait);
+    options.set_wait(mode == FlushMode::Wait);
     let families = [cf(db, CF_KV)?, cf(db, CF_KV_B)?, cf(db, CF_META)?];
     db.flush_cfs_opt(&families, &options)
         .map_err(io::Error::other)

@@ -1,9 +1,8 @@
-//! Tells a reader which keys under a prefix have changed, so that it can keep a listing current without walking the keys again.
+//! Reports which keys under a prefix have changed, so that a reader can keep a listing current without walking the keys again.
 //!
 //! Invariants
-//! - A batch is recorded after it is written and before its index is published as applied. So a reader that starts a watch and then
-//!   walks the keys misses nothing, and one that has waited for an index is told of all changes up to it.
-//! - A watch is complete or lost. It is lost when too many changes wait in it, and when its generation is replaced.
+//! - A batch is recorded after it is written and before its index is published as applied. So a reader that starts a watch and then walks the keys misses nothing, and one that has waited for an index gets all changes up to it.
+//! - A watch is complete or lost. It is lost when too many changes are pending in it, and when its generation is replaced.
 //! - Without a watch, a batch costs one uncontended lock.
 
 use std::{
@@ -14,9 +13,9 @@ use std::{
 use super::{RaftState, apply::StateChange};
 use crate::{process::lock, types::error::StateError};
 
-/// Memory for the changes that wait in one watch, bytes.
+/// Memory limit for the pending changes of one watch.
 const MAX_PENDING_BYTES: usize = 4 << 20;
-/// What a change takes besides its key, bytes, roughly.
+/// Approximate memory of a change in addition to its key.
 const CHANGE_OVERHEAD_BYTES: usize = 48;
 
 /// A key that was written or deleted, and whether it exists afterwards.
@@ -28,7 +27,7 @@ pub(super) struct PrefixWatches(Mutex<Vec<Weak<WatchedPrefix>>>);
 
 struct WatchedPrefix {
     prefix: Vec<u8>,
-    /// `None`: lost.
+    /// `None` once the watch is lost.
     pending: Mutex<Option<PendingKeyChanges>>,
 }
 
@@ -49,7 +48,7 @@ pub struct PrefixWatch {
 }
 
 impl PrefixWatches {
-    /// After `changes` are written. `live`: the family that was live before them.
+    /// Call after `changes` are written. `live` is the family that was live before them.
     pub(super) fn record(&self, changes: &[StateChange], live: &str) {
         lock(&self.0).retain(|watched| {
             let watched = watched.upgrade();
@@ -72,7 +71,7 @@ impl WatchedPrefix {
                 && *family == live
             {
                 let exists = matches!(change, StateChange::Put { .. });
-                // A copy: `key` would keep its whole log entry in memory.
+                // Copy the key: sharing it would keep its whole log entry in memory.
                 if pending.keys.insert(key.to_vec(), exists).is_none() {
                     pending.bytes += key.len() + CHANGE_OVERHEAD_BYTES;
                 }
@@ -87,8 +86,7 @@ impl WatchedPrefix {
 }
 
 impl RaftState {
-    /// Starts to record which keys that start with `prefix` are written or deleted, for a reader that knows the data of the time when
-    /// there had been `restores` restores.
+    /// Starts recording which keys that start with `prefix` are written or deleted, for a reader that expects the restore count to be `restores`.
     ///
     /// # Errors
     /// Those of [`RaftState::get_at`].
@@ -117,7 +115,7 @@ impl RaftState {
 }
 
 impl PrefixWatch {
-    /// The keys that have changed since the last call. `None`: the watch is lost for good.
+    /// The keys that have changed since the last call. `None`: the watch is permanently lost.
     ///
     /// # Errors
     /// Those of [`RaftState::get_at`].
@@ -128,7 +126,9 @@ impl PrefixWatch {
                 Ok(Arc::ptr_eq(&live.watches, &self.watches))
             })?;
         let pending = lock(&self.watched.pending).as_mut().map(std::mem::take);
-        let pending = pending.filter(|_| is_live);
+        if !is_live {
+            return Ok(None);
+        }
         Ok(pending.map(|pending| pending.keys.into_iter().collect()))
     }
 }

@@ -12,11 +12,11 @@ use crate::process::{lock, runtime::Instant};
 
 pub(super) type Wake = Condvar;
 
-/// Returns the thread to join after the queue is stopped.
+/// Starts the thread and returns its handle, to be joined after the queue is stopped.
 pub(super) fn start(mut worker: FlushWorker) -> io::Result<Option<JoinHandle<()>>> {
     let guarded = move || {
         if std::panic::catch_unwind(AssertUnwindSafe(|| run(&mut worker))).is_err() {
-            // Otherwise the waiters would wait for ever.
+            // Without this the waiters would wait forever.
             worker
                 .shared
                 .fail("the thread that writes the Raft log panicked", Vec::new());
@@ -36,7 +36,7 @@ fn run(worker: &mut FlushWorker) {
     }
 }
 
-/// What there is to do now; blocks until there is something. `None`: told to stop, and everything is done.
+/// Blocks until a round is due. Returns `None` once the flusher is stopped and the queue is empty.
 fn next_round(shared: &FlusherShared, durable_change: u64) -> Option<FlushRound> {
     let mut queue = lock(&shared.queue);
     let mut timed_out = false;

@@ -1,11 +1,9 @@
-//! Where in the log the command with a request id may be, for the most recent entries; in five bytes for each.
+//! Maps request ids to candidate log indexes for the most recent entries, in five bytes per entry.
 //!
-//! These are hash chains, as zlib keeps them over its window: a bucket names its newest command, and every command says how far back
-//! the one before it is. An entry's place in a ring follows from its log index, so nothing is ever removed, moved or allocated again.
+//! It uses hash chains, as zlib does over its window: a bucket points to its newest command, and every command stores the distance to the previous one. An entry's slot in the ring follows from its log index, so nothing is ever removed, moved or reallocated.
 //!
 //! Invariants
-//! - Every command with the id that is within the window is among the candidates. So is another one now and then (for three of a
-//!   million ids): the caller compares whole ids.
+//! - Every command within the window that has the id is among the candidates. False positives occur for three in a million ids, so the caller compares complete ids.
 //! - The hash has a random key: no client can choose ids that fill one bucket.
 
 use std::{
@@ -13,32 +11,32 @@ use std::{
     iter,
 };
 
-/// Of a link, the bits that say how far back the next one is; the others are a fingerprint of the id.
+/// Bits of a link that hold the distance to the next link of its chain. The other bits are a fingerprint of the id.
 const DISTANCE_BITS: u32 = 20;
 const LINK_BYTES: usize = 5;
 const FINGERPRINT_BITS: u32 = 8 * LINK_BYTES as u32 - DISTANCE_BITS;
 /// The longest window, in log entries.
 pub(super) const MAX_WINDOW: u64 = 1 << DISTANCE_BITS;
-/// Commands in a bucket, on average, at most.
+/// Maximum average number of commands in a bucket.
 const MAX_LOAD_FACTOR: u64 = 4;
 
-/// See the module's description.
+/// Hash chains over the request ids of the most recent log entries.
 pub(super) struct RequestIndex {
-    /// By bucket: the lower half of the log index of its newest command. An empty one leads anywhere, which costs a few steps.
+    /// By bucket: the low 32 bits of the log index of its newest command. An empty bucket points to an arbitrary entry, which costs a few steps.
     heads: Vec<u32>,
     /// By log index, modulo the window: `fingerprint | distance`; at distance 0 a chain ends.
     links: Vec<[u8; LINK_BYTES]>,
-    /// Log index behind the newest command.
+    /// Log index after the newest command.
     next_index: u64,
     hasher: RandomState,
 }
 
-/// A command was not behind all that came before it.
+/// A command's log index was not higher than all earlier ones.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct OutOfOrderError;
 
 impl RequestIndex {
-    /// For the last `window` log entries, 1 to [`MAX_WINDOW`]. The ring takes memory only as it fills.
+    /// Creates an index for the last `window` log entries, 1 to [`MAX_WINDOW`]. The ring uses memory only as it fills.
     pub(super) fn new(window: u64) -> Self {
         assert!((1..=MAX_WINDOW).contains(&window));
         Self {
@@ -49,7 +47,7 @@ impl RequestIndex {
         }
     }
 
-    /// Notes that the command at log index `index` has the id `request`.
+    /// Records that the command at log index `index` has the id `request_id`.
     #[expect(clippy::indexing_slicing, reason = "remainders")]
     pub(super) fn insert(
         &mut self,
@@ -71,14 +69,18 @@ impl RequestIndex {
         Ok(())
     }
 
-    /// Log indexes of the commands that may have the id `request`, the newest first.
+    /// Log indexes of the commands that may have the id `request_id`, newest first.
     pub(super) fn candidates(&self, request_id: &[u8; 16]) -> impl Iterator<Item = u64> + use<'_> {
         let (bucket, expected_fingerprint) = self.hash(request_id);
         let mut next = self.head(bucket);
         let chain = iter::from_fn(move || {
             let index = next.filter(|index| self.is_in_window(*index))?;
             let (fingerprint, distance) = self.link(index);
-            next = index.checked_sub(distance).filter(|_| distance > 0);
+            next = if distance > 0 {
+                index.checked_sub(distance)
+            } else {
+                None
+            };
             Some((index, fingerprint))
         });
         chain.filter_map(move |(index, fingerprint)| {
@@ -86,21 +88,21 @@ impl RequestIndex {
         })
     }
 
-    /// Bucket and fingerprint.
+    /// Returns the bucket and the fingerprint of `request_id`.
     fn hash(&self, request_id: &[u8; 16]) -> (usize, u64) {
         let hash = self.hasher.hash_one(u128::from_le_bytes(*request_id));
         let bucket = hash as u32 as usize % self.heads.len();
         (bucket, hash >> (u64::BITS - FINGERPRINT_BITS))
     }
 
-    /// The highest log index before the end whose lower half is the one in `bucket`.
+    /// The highest log index below `next_index` whose low 32 bits are those stored in `bucket`.
     fn head(&self, bucket: usize) -> Option<u64> {
         let newest = self.next_index.checked_sub(1)?;
         let distance = (newest as u32).wrapping_sub(*self.heads.get(bucket)?);
         newest.checked_sub(distance.into())
     }
 
-    /// Whether `index` is within the window: its place has not gone to a later one.
+    /// Whether `index` is within the window, so that its slot has not been reused.
     fn is_in_window(&self, index: u64) -> bool {
         self.next_index - index <= self.links.len() as u64
     }
@@ -109,7 +111,7 @@ impl RequestIndex {
         (index % self.links.len() as u64) as usize
     }
 
-    /// Fingerprint and distance.
+    /// Returns the fingerprint and the distance stored for `index`.
     #[expect(clippy::indexing_slicing, reason = "a remainder")]
     fn link(&self, index: u64) -> (u64, u64) {
         let [a, b, c, d, e] = self.links[self.ring_slot(index)];
@@ -129,7 +131,7 @@ mod tests {
     }
 
     proptest! {
-        /// Entries that are no commands make gaps; ids come again.
+        /// Entries without a command leave gaps, and ids repeat.
         #[test]
         fn every_command_within_the_window_is_a_candidate(
             window in 1u64..40,
@@ -137,7 +139,8 @@ mod tests {
             commands in vec((0u64..30, prop_oneof![20 => 1u64..3, 1 => 1u64..100, 1 => Just(1 << 32)]), 0..200),
         ) {
             let mut requests = RequestIndex::new(window);
-            let (mut all, mut index) = (Vec::new(), first);
+            let mut all = Vec::new();
+            let mut index = first;
             for (number, step) in commands {
                 requests.insert(&id(number), index).unwrap();
                 prop_assert_eq!(requests.insert(&id(number + 1), index), Err(OutOfOrderError));
@@ -160,15 +163,16 @@ mod tests {
         for index in 0..end {
             requests.insert(&id(index), index).unwrap();
         }
-        let (mut found, mut in_vain) = (0, 0);
+        let mut found = 0;
+        let mut false_positives = 0;
         for index in 0..end {
             for candidate in requests.candidates(&id(index)) {
                 found += u64::from(candidate == index);
-                in_vain += u64::from(candidate != index);
+                false_positives += u64::from(candidate != index);
             }
         }
         assert_eq!(found, MAX_WINDOW);
         // Five are expected.
-        assert!(in_vain < 1000, "{in_vain}");
+        assert!(false_positives < 1000, "{false_positives}");
     }
 }

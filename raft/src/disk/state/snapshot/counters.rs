@@ -5,36 +5,36 @@ use std::{
     time::Duration,
 };
 
-/// What a node did with snapshots since it started. Counters only grow.
+/// A node's snapshot metrics since it started. Counters only grow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotStats {
     /// Log index that the newest snapshot on this disk covers; 0: there is none.
     pub last_index: u64,
-    /// Index of the last entry that is in the log no more because a snapshot covers it; 0: the log is whole.
+    /// Index of the last entry that was purged from the log because a snapshot covers it; 0: none.
     pub purged: u64,
-    /// When the last one was built, milliseconds since the Unix epoch; 0: none since the start.
+    /// When the last snapshot was built, in milliseconds since the Unix epoch; 0: none since the start.
     pub last_built_ms: u64,
-    /// How long building it took.
+    /// How long building the last snapshot took.
     pub last_build: Duration,
-    /// Bytes of the files in it, shared with the live state as long as that has them too.
+    /// Bytes of the last snapshot's files, including those that it shares with the live state.
     pub last_bytes: u64,
     /// Snapshots built.
     pub built: u64,
-    /// Attempts to build one that failed.
+    /// Failed attempts to build a snapshot.
     pub build_failures: u64,
-    /// Snapshots sent whole to other nodes.
+    /// Snapshots sent completely to other nodes.
     pub sent: u64,
-    /// Attempts to send one that failed.
+    /// Failed attempts to send a snapshot.
     pub send_failures: u64,
-    /// Bytes sent to other nodes; files that they had are not counted.
+    /// Bytes sent to other nodes; files that they already had are not counted.
     pub sent_bytes: u64,
-    /// Snapshots received whole and installed.
+    /// Snapshots received completely and installed.
     pub received: u64,
     /// Snapshots whose receipt or installation failed.
     pub receive_failures: u64,
     /// Bytes received from other nodes.
     pub received_bytes: u64,
-    /// How long applying stood still for the last installation.
+    /// How long the last installation paused apply.
     pub last_install: Duration,
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn set_gauge(gauge: &AtomicU64, value: u64) {
     gauge.store(value, Relaxed);
 }
 
-/// Sets a time, in microseconds.
+/// Sets a gauge to a duration in microseconds.
 pub(crate) fn set_duration_us(gauge: &AtomicU64, time: Duration) {
     set_gauge(gauge, u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
 }

@@ -1,11 +1,10 @@
 //! The finished snapshots on this disk: the newest is kept.
 //!
-//! In: finished directories. Out: the newest, with a guard: a directory goes when it is not the newest any more
-//! *and* no task streams or links it.
+//! In: finished directories. Out: the newest, with a guard: a directory is removed when it is no longer the newest *and* no task streams or links it.
 //!
 //! Invariants
-//! - A directory with a final name is whole: it was synced under another name before it was renamed.
-//! - What a crash left half done has another name, and is swept at start.
+//! - A directory with a final name is complete: it was synced under another name before it was renamed.
+//! - A directory that a crash left unfinished has another name, and is removed at start-up.
 
 use std::{
     fs, io,
@@ -26,19 +25,18 @@ use crate::{
     },
 };
 
-/// Snapshots kept, besides those that are in use. Each may hold on to a whole state's worth of files that the live one has
-/// replaced.
+/// Snapshots retained in addition to those in use. Each may pin a whole state's worth of files that the live state has replaced.
 const RETAINED_SNAPSHOTS: usize = 1;
 
-/// One finished snapshot. Its directory is there as long as this is.
+/// One finished snapshot. Its directory exists as long as this value does.
 #[derive(Debug)]
 pub(crate) struct LocalSnapshot {
     pub(crate) meta: RaftSnapshotMeta,
     pub(crate) path: PathBuf,
     size_bytes: u64,
-    /// Replaced by newer ones: the directory goes with the last user.
+    /// Set when a newer snapshot replaces it. The directory is then removed when the last reference is dropped.
     outdated: AtomicBool,
-    /// Why it must not be sent.
+    /// The reason why it is damaged. A damaged snapshot must not be sent.
     damage: OnceLock<String>,
 }
 
@@ -46,7 +44,7 @@ impl LocalSnapshot {
     fn new(meta: RaftSnapshotMeta, path: PathBuf) -> Self {
         Self {
             meta,
-            // Only for people.
+            // Only informational, so an error is ignored.
             size_bytes: size_of_dir(&path).unwrap_or(0),
             path,
             outdated: AtomicBool::new(false),
@@ -59,7 +57,7 @@ impl LocalSnapshot {
         self.meta.last_log_id.map_or(0, |id| id.index)
     }
 
-    /// Marks it damaged.
+    /// Marks the snapshot as damaged. The first reason is kept.
     pub(crate) fn mark_damaged(&self, reason: String) {
         self.damage.get_or_init(|| reason);
     }
@@ -104,7 +102,7 @@ pub(crate) struct LocalSnapshots {
 }
 
 impl LocalSnapshots {
-    /// Finds the snapshots in `root`, and sweeps what is unfinished, damaged or too old.
+    /// Finds the snapshots in `root`, and removes those that are unfinished, damaged or too old.
     pub(crate) fn open(root: PathBuf, identity: &RaftIdentity) -> io::Result<Self> {
         let snapshots = Self {
             root,
@@ -121,7 +119,11 @@ impl LocalSnapshots {
             match snapshots.read_meta(&path) {
                 Ok(meta) => snapshots.register(meta, path),
                 Err(error) => {
-                    tracing::info!(path = %path.display(), %error, "removing an unfinished snapshot");
+                    tracing::info!(
+                        path = %path.display(),
+                        %error,
+                        "removing an unfinished snapshot"
+                    );
                     remove_dir(&path)?;
                 }
             }
@@ -139,17 +141,15 @@ impl LocalSnapshots {
         Ok(meta)
     }
 
-    /// The newest one.
     pub(crate) fn newest(&self) -> Option<Arc<LocalSnapshot>> {
         lock(&self.retained).last().cloned()
     }
 
-    /// All of them.
     pub(crate) fn all(&self) -> Vec<Arc<LocalSnapshot>> {
         lock(&self.retained).clone()
     }
 
-    /// Removes all of them. Only while nothing uses one.
+    /// Removes all snapshots. Call it only while none is in use.
     pub(crate) fn clear(&self) -> io::Result<()> {
         let retained = std::mem::take(&mut *lock(&self.retained));
         retained
@@ -157,7 +157,7 @@ impl LocalSnapshots {
             .try_for_each(|retained| remove_dir(&retained.path))
     }
 
-    /// Where something can be prepared under a name that the next start sweeps.
+    /// Returns an unused path for preparing a snapshot. The next start removes anything left there.
     pub(crate) fn temp_dir(&self, name: &str) -> io::Result<PathBuf> {
         fs::create_dir_all(&self.root)?;
         let path = self.root.join(name);
@@ -165,7 +165,7 @@ impl LocalSnapshots {
         Ok(path)
     }
 
-    /// Takes over the finished directory `from`, whose content is synced, under its final name.
+    /// Registers the finished directory `from`, whose content is synced, and renames it to its final name.
     pub(crate) fn adopt(
         &self,
         from: &Path,
@@ -175,16 +175,19 @@ impl LocalSnapshots {
             remove_dir(from)?;
             return Ok(existing);
         }
+
         fs::create_dir_all(&self.root)?;
         meta::write(from, meta, &self.cluster_id)?;
         sync_dir(from)?;
+
         let path = self.root.join(snapshot_dir_name(meta));
-        // Not known, so nobody uses it: a removal that did not end.
+        // A directory with this name is not registered and so not in use: it is left from an unfinished removal.
         remove_dir(&path)?;
         fail::point("snapshot-before-rename");
         fs::rename(from, &path)?;
         sync_dir(&self.root)?;
         fail::point("snapshot-renamed");
+
         self.register(meta.clone(), path);
         self.find(meta.last_log_id)
             .ok_or_else(|| io::Error::other("a newer snapshot was created concurrently"))
@@ -208,7 +211,7 @@ impl LocalSnapshots {
     }
 }
 
-/// `<index>-<term>-<node>`.
+/// Returns `<index>-<term>-<node>`.
 fn snapshot_dir_name(meta: &RaftSnapshotMeta) -> String {
     let (index, term, node) = meta.last_log_id.map_or((0, 0, 0), |id| {
         (id.index, id.leader_id.term, id.leader_id.node_id)

@@ -1,5 +1,4 @@
-//! What a snapshot covers, in a file of its directory: openraft asks for it at every start, and opening the database
-//! only for that would take its time.
+//! The metadata file in a snapshot's directory. openraft requests the metadata at every start, and opening the database only for that would be slow.
 //!
 //! Layout: `magic 8 | crc32c u32 BE over the body | body (prost)`.
 
@@ -22,7 +21,7 @@ use crate::{
 
 /// Ends in the layout version.
 const MAGIC: &[u8; 8] = b"SRSNAPM1";
-/// No membership comes near this.
+/// Far larger than any real membership.
 const MAX_FILE_BYTES: u64 = 8 << 20;
 
 #[derive(Clone, PartialEq, Message)]
@@ -38,12 +37,12 @@ struct SnapshotMetaProto {
     membership: Option<StoredMembershipProto>,
 }
 
-/// Writes what the snapshot in `dir` covers, durably.
+/// Durably writes the metadata of the snapshot in `dir`.
 pub(super) fn write(dir: &Path, meta: &RaftSnapshotMeta, cluster_id: &[u8; 16]) -> io::Result<()> {
     write_atomically(&dir.join(SNAPSHOT_META_FILE), &encode(meta, cluster_id))
 }
 
-/// Reads what the snapshot in `dir` covers; it must be of this cluster and this layout.
+/// Reads the metadata of the snapshot in `dir`, which must be of this cluster and this layout.
 pub(super) fn read(dir: &Path, cluster_id: &[u8; 16]) -> io::Result<RaftSnapshotMeta> {
     let mut bytes = Vec::new();
     File::open(dir.join(SNAPSHOT_META_FILE))?
@@ -70,6 +69,7 @@ fn decode(bytes: &[u8], cluster_id: &[u8; 16]) -> io::Result<RaftSnapshotMeta> {
             "the snapshot metadata is damaged",
         )
     };
+
     let (crc, body) = bytes
         .strip_prefix(MAGIC)
         .and_then(|rest| rest.split_first_chunk::<4>())
@@ -77,12 +77,14 @@ fn decode(bytes: &[u8], cluster_id: &[u8; 16]) -> io::Result<RaftSnapshotMeta> {
     if u32::from_be_bytes(*crc) != crc32c::crc32c(body) {
         return Err(damaged());
     }
+
     let proto = SnapshotMetaProto::decode(body).map_err(|_| damaged())?;
     if proto.format != FORMAT || proto.cluster_id != cluster_id {
         return Err(io::Error::other(
             "the snapshot belongs to another cluster or has an unsupported format",
         ));
     }
+
     let membership = proto.membership.ok_or_else(damaged)?;
     Ok(RaftSnapshotMeta {
         last_log_id: log_id_from_proto(proto.last),

@@ -3,13 +3,10 @@
 //! In: the live state, or a snapshot directory. Out: a snapshot directory, or a new generation of the state.
 //!
 //! Invariants
-//! - What a snapshot covers is read from the checkpoint itself, never from live memory.
-//! - Building neither stops nor slows what is applied meanwhile: a flush, hard links, on a thread of its own. If it fails,
-//!   nothing has changed and the node goes on.
-//! - Installing commits by one atomic rename of `CURRENT`: a crash leaves the old generation or the new one. Before
-//!   that the snapshot is this node's own newest, so that the next start can finish, and the log has made durable
-//!   everything that was written to it, so that no entry that contradicts the snapshot comes back.
-//! - All that takes time (linking, opening, claiming) is done before openraft is told; applying waits for a few syncs.
+//! - A snapshot's metadata is read from the checkpoint itself, never from live memory.
+//! - Building neither stops nor slows apply: it is a flush and hard links, on a separate thread. If it fails, nothing has changed and the node continues.
+//! - Installing commits by one atomic rename of `CURRENT`: a crash leaves the old generation or the new one. Before that, the snapshot becomes this node's newest, so that the next start can finish the installation, and the log syncs all its changes, so that no entry that contradicts the snapshot reappears.
+//! - The slow steps (linking, opening, claiming) happen before openraft is notified; apply waits only for a few syncs.
 //! - Files are linked, not copied. No snapshot becomes the state before all its block checksums are verified.
 
 mod counters;
@@ -39,7 +36,7 @@ use super::{
     background_threads::BackgroundThreads,
     directories::{generation_dir, list_generations, set_current},
     generation::StateGeneration,
-    stored::{StatePosition, claim_database, flush, read_position, without_wal},
+    stored::{FlushMode, StatePosition, claim_database, flush, read_position, without_wal},
 };
 use crate::{
     disk::{
@@ -67,23 +64,23 @@ pub(crate) type OpenraftSnapshot = openraft::alias::SnapshotOf<TypeConfig, Snaps
 /// A snapshot on the local disk.
 #[derive(Debug)]
 pub(crate) enum SnapshotDir {
-    /// One of this node's finished ones.
+    /// One of this node's finished snapshots.
     Local(Arc<LocalSnapshot>),
     /// One that another node sent, verified and ready to become the state.
     Received(Box<ReceivedSnapshot>),
 }
 
-/// A received snapshot. Unless it is installed it goes with this value.
+/// A received snapshot. Unless it is installed, its files are removed when this is dropped.
 #[derive(Debug)]
 pub(crate) struct ReceivedSnapshot {
-    /// `None` once it is installed.
+    /// The received directory and the generation prepared from it; `None` once it is installed.
     parts: Option<(PathBuf, PreparedGeneration)>,
     /// Until this is dropped no other snapshot can be received.
     receive_permit: Arc<OwnedSemaphorePermit>,
 }
 
 impl ReceivedSnapshot {
-    /// The directory `path`, whose content is synced, and the generation that was made from it.
+    /// Takes ownership of the directory `path`, whose content is synced, and of the generation that was prepared from it.
     pub(crate) fn new(
         path: PathBuf,
         prepared: PreparedGeneration,
@@ -109,8 +106,7 @@ impl Drop for ReceivedSnapshot {
     }
 }
 
-/// A generation made from a snapshot, opened and claimed for this node. Unless it becomes the live one it goes with this
-/// value.
+/// A generation created from a snapshot, opened and claimed for this node. Unless it becomes the live one, it is removed when this is dropped.
 pub(crate) struct PreparedGeneration {
     path: PathBuf,
     position: StatePosition,
@@ -120,7 +116,7 @@ pub(crate) struct PreparedGeneration {
 }
 
 impl PreparedGeneration {
-    /// Closes and removes it, and does what comes `after`, while nobody waits.
+    /// Closes and removes the generation and runs `cleanup`, in the background.
     fn discard(&mut self, cleanup: impl FnOnce() -> io::Result<()> + Send + 'static) {
         let generation = self.generation.take();
         let path = std::mem::take(&mut self.path);
@@ -145,11 +141,11 @@ impl Drop for PreparedGeneration {
     }
 }
 
-/// Gives openraft a snapshot.
+/// Supplies a snapshot to openraft.
 pub(crate) enum StateSnapshotBuilder {
-    /// Builds one of the live state.
+    /// Builds a snapshot of the live state.
     Build(Arc<RaftState>),
-    /// Hands out one that is there.
+    /// Returns an existing snapshot.
     Ready(Arc<LocalSnapshot>),
 }
 
@@ -169,7 +165,6 @@ impl RaftSnapshotBuilder<TypeConfig> for StateSnapshotBuilder {
     }
 }
 
-/// As openraft wants it.
 pub(super) fn to_openraft_snapshot(local_snapshot: Arc<LocalSnapshot>) -> OpenraftSnapshot {
     OpenraftSnapshot {
         meta: local_snapshot.meta.clone(),
@@ -183,13 +178,14 @@ pub(crate) async fn run_blocking_io<T: Send + 'static>(
     spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-/// Makes a snapshot of the live state the newest one, unless it already is. Blocks.
+/// Builds a snapshot of the live state and registers it as the newest, unless one exists at the applied index. Blocks.
 pub(crate) fn build(state: &RaftState) -> io::Result<Arc<LocalSnapshot>> {
     let _one_at_a_time = lock(&state.snapshot_build_lock);
     let applied = state.position.borrow().applied;
     if let Some(existing) = state.snapshots.find(applied) {
         return Ok(existing);
     }
+
     let temp_dir = state.snapshots.temp_dir("building")?;
     fail::point("snapshot-begin");
     let generation = state.generation().map_err(io::Error::other)?;
@@ -199,6 +195,7 @@ pub(crate) fn build(state: &RaftState) -> io::Result<Arc<LocalSnapshot>> {
         read_position_at(&temp_dir)
     })?;
     drop(generation);
+
     let meta = RaftSnapshotMeta {
         last_log_id: position.applied,
         last_membership: position.membership,
@@ -206,15 +203,15 @@ pub(crate) fn build(state: &RaftState) -> io::Result<Arc<LocalSnapshot>> {
     state.snapshots.adopt(&temp_dir, &meta)
 }
 
-/// A checkpoint of `db` in `path`, durable.
+/// Creates a durable checkpoint of `db` in `path`.
 pub(super) fn link_live_files(db: &DB, path: &Path) -> io::Result<()> {
-    // 0: flush first, whatever the size. The WAL is off, so only what is in table files exists.
+    // Log size 0 forces a flush first. The WAL is off, so a checkpoint holds only what is in table files.
     Checkpoint::new(db)
         .and_then(|checkpoint| checkpoint.create_checkpoint_with_log_size(path, 0))
         .map_err(io::Error::other)?;
     for entry in fs::read_dir(path)? {
         let file = entry?.path();
-        // RocksDB has synced its table files long ago.
+        // RocksDB has already synced its table files.
         if !is_table_file(&file) {
             fs::File::open(file)?.sync_all()?;
         }
@@ -227,10 +224,10 @@ fn read_position_at(path: &Path) -> io::Result<StatePosition> {
     read_position(&db)
 }
 
-/// Makes a new generation from the snapshot in `from`, ready to become the live one. Blocks.
+/// Creates a new generation from the snapshot in `from`, ready to become the live one. Blocks.
 ///
 /// # Errors
-/// When it is damaged, is not what `meta` says, is of another cluster, or the disk fails: nothing has changed then.
+/// When the snapshot is damaged, does not match `meta` or belongs to another cluster, or the disk fails. Nothing has changed then.
 pub(crate) fn prepare(
     state: &RaftState,
     meta: &RaftSnapshotMeta,
@@ -240,6 +237,7 @@ pub(crate) fn prepare(
         let mut is_open = |_| state.generation().map(drop).map_err(io::Error::other);
         scrub::verify_snapshot(from, meta, &mut is_open)?;
     }
+
     let number = next_generation(state)?;
     let path = generation_dir(&state.dir, number);
     let prepared = link_dir(from, &path).and_then(|()| {
@@ -247,6 +245,7 @@ pub(crate) fn prepare(
         open_prepared(state, meta, number, &path)
     });
     fail::point("install-claimed");
+
     match prepared {
         Ok((generation, position)) => Ok(PreparedGeneration {
             path,
@@ -266,10 +265,11 @@ fn next_generation(state: &RaftState) -> io::Result<u64> {
     Ok(newest.unwrap_or(0).max(keys::FIRST_GENERATION) + 1)
 }
 
-/// Replaces the state and its snapshots by an empty state. Only before Raft starts. Blocks.
+/// Replaces the state and its snapshots by an empty state. Call it only before Raft starts. Blocks.
 pub(super) fn install_empty(state: &RaftState) -> io::Result<()> {
     let number = next_generation(state)?;
-    let (path, position) = (generation_dir(&state.dir, number), StatePosition::default());
+    let path = generation_dir(&state.dir, number);
+    let position = StatePosition::default();
     let db = rocks::open(&path).map_err(io::Error::other)?;
     claim_database(&db, &state.identity)?;
     let prepared = PreparedGeneration {
@@ -278,7 +278,7 @@ pub(super) fn install_empty(state: &RaftState) -> io::Result<()> {
         position,
         background_threads: Arc::clone(&state.background_threads),
     };
-    // Or a start would install it, as it is ahead of the state.
+    // Otherwise the next start would install the old snapshot, because it is ahead of the state.
     state.snapshots.clear()?;
     make_live(state, prepared)
 }
@@ -306,10 +306,12 @@ pub(super) async fn install(
     meta: &RaftSnapshotMeta,
     snapshot: SnapshotDir,
 ) -> io::Result<()> {
-    // openraft has truncated what contradicts the snapshot; that must not come back after a crash.
     let started = Instant::now();
+    // openraft has truncated the entries that contradict the snapshot. They must not reappear after a crash.
     log.wait_all_durable().await?;
-    let (state, meta) = (Arc::clone(state), meta.clone());
+
+    let state = Arc::clone(state);
+    let meta = meta.clone();
     run_blocking_io(move || {
         install_blocking(&state, &meta, snapshot)?;
         set_duration_us(&state.counters.last_install_us, started.elapsed());
@@ -344,28 +346,33 @@ pub(super) fn install_blocking(
             prepared
         }
     };
+
     make_live(state, prepared)
 }
 
-/// The commit point, and what follows from it.
+/// Commits `prepared` as the live generation, and removes the old one in the background.
 fn make_live(state: &RaftState, mut prepared: PreparedGeneration) -> io::Result<()> {
     let Some(generation) = prepared.generation.take() else {
         return Err(io::Error::other("the snapshot is already installed"));
     };
+
     fail::point("install-before-current");
     set_current(&state.dir, generation.number)?;
     fail::point("install-current");
+
     let old = state.live.swap(Some(Arc::new(generation)));
-    // After the swap: who waits for this position must find it.
+    // Publish after the swap, so that a reader that waits for this position finds its data.
     state.position.send_replace(prepared.position.clone());
+
     if let Some(old) = old {
         let path = generation_dir(&state.dir, old.number);
-        // Readers may still hold it, and nobody else waits for them.
+        // Readers may still hold the old generation. Only the cleanup thread waits for them.
         spawn_tracked_cleanup(&state.background_threads, move || {
-            let (db, damage) = (Arc::clone(&old.db), old.health.damage());
+            let db = Arc::clone(&old.db);
+            let damage = old.health.damage();
             drop(old);
             wait_and_close(db)?;
-            // It is evidence of tampering, or else the majority was wrong.
+            // Keep a diverged state: it is evidence of tampering, or else the majority was wrong.
             if damage.is_some_and(|damage| damage.kind == DamageKind::Diverged) {
                 let diverged_path = path.with_file_name("diverged");
                 remove_dir(&diverged_path)?;
@@ -380,7 +387,7 @@ fn make_live(state: &RaftState, mut prepared: PreparedGeneration) -> io::Result<
     Ok(())
 }
 
-/// Closes a database when its last reader has let go of it.
+/// Closes a database when its last reader has dropped it, waiting up to a minute.
 fn wait_and_close(db: Arc<DB>) -> io::Result<()> {
     let mut db = db;
     for _ in 0..6_000 {
@@ -396,14 +403,14 @@ fn wait_and_close(db: Arc<DB>) -> io::Result<()> {
     Err(io::Error::other("the replaced state is still being read"))
 }
 
-/// Turns another node's data of the same cluster into this node's.
+/// Claims another node's database of the same cluster for this node, and records `last` as the installed log id.
 fn claim_received_database(db: &DB, state: &RaftState, last: Option<LogId>) -> io::Result<()> {
     let meta = cf(db, CF_META)?;
     let stored_format = db.get_cf(meta, META_FORMAT).map_err(io::Error::other)?;
     let stored_format = stored_format.unwrap_or_default();
     let owner = &state.identity;
     let own_format = keys::format_value(&owner.cluster_id, owner.raft_id);
-    // Layout and cluster id, without the Raft id.
+    // Compare layout and cluster id, without the Raft id.
     if stored_format.get(..20) != own_format.get(..20) {
         return Err(io::Error::other(
             "the snapshot belongs to another cluster or has another layout",
@@ -415,10 +422,10 @@ fn claim_received_database(db: &DB, state: &RaftState, last: Option<LogId>) -> i
     batch.put_cf(meta, META_INSTALLED, installed.unwrap_or_default());
     db.write_opt(batch, &without_wal())
         .map_err(io::Error::other)?;
-    flush(db, true)
+    flush(db, FlushMode::Wait)
 }
 
-/// Table files never change, so a link is a copy; the few small files that RocksDB rewrites are copied.
+/// Clones a database directory. Table files never change, so they are hard-linked; the few small files that RocksDB rewrites are copied.
 fn link_dir(from: &Path, to: &Path) -> io::Result<()> {
     remove_dir(to)?;
     fs::create_dir_all(to)?;
@@ -446,7 +453,7 @@ pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     fs::File::open(path)?.sync_all()
 }
 
-/// Removes a directory that need not be there.
+/// Removes a directory if it exists.
 pub(crate) fn remove_dir(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -454,7 +461,7 @@ pub(crate) fn remove_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Removes files, which takes a while and nobody waits for. If it fails, the next start does it.
+/// Runs a slow removal of files on a detached thread. If it fails, the next start removes them.
 fn spawn_cleanup(work: impl FnOnce() -> io::Result<()> + Send + 'static) {
     if IS_SIMULATED {
         return log_cleanup_result(work());
@@ -465,7 +472,7 @@ fn spawn_cleanup(work: impl FnOnce() -> io::Result<()> + Send + 'static) {
     log_cleanup_result(spawned.map(drop));
 }
 
-/// As [`spawn_cleanup`], of files of a database that is closed first.
+/// Like [`spawn_cleanup`], for work that closes a database first, and so must be joined when the state closes.
 fn spawn_tracked_cleanup(
     threads: &BackgroundThreads,
     work: impl FnOnce() -> io::Result<()> + Send + 'static,

@@ -1,4 +1,4 @@
-//! Verifies a snapshot: its block checksums, and that it covers what its metadata says.
+//! Verifies a snapshot: its block checksums, and that its content matches its metadata.
 
 use std::{io, path::Path};
 
@@ -19,7 +19,7 @@ impl LocalSnapshot {
     }
 }
 
-/// Verifies the snapshot in `path`, and that it covers what `meta` says. Blocks.
+/// Verifies the snapshot in `path`, and that its position matches `meta`. Blocks.
 pub(super) fn verify_snapshot(
     path: &Path,
     meta: &RaftSnapshotMeta,
@@ -48,7 +48,7 @@ mod tests {
         },
     };
 
-    /// Data blocks, filter, index, properties and footer alike.
+    /// Covers data blocks, filter, index, properties and footer.
     #[tokio::test]
     async fn a_flipped_bit_anywhere_in_a_snapshot_is_damage() {
         let dir = tempfile::tempdir().unwrap();
@@ -56,7 +56,7 @@ mod tests {
         append(&stores.log, vec![put(0, "a"), put(1, "b")]).await;
         apply(&stores, vec![put(0, "a"), put(1, "b")]).await;
         let kept = snapshot::build(&stores.state).unwrap();
-        // As the receiver of a snapshot does.
+        // Verify it the way the receiver of a snapshot does.
         let verify = || snapshot::prepare(&stores.state, &kept.meta, &kept.path);
         let mut flipped = 0;
         for entry in fs::read_dir(&kept.path).unwrap() {
