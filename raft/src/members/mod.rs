@@ -1,4 +1,4 @@
-//! Membership, voting rights and leadership.
+//! Membership changes, autopilot and leadership transfer.
 
 pub(crate) mod autopilot;
 pub(crate) mod candidacy;
@@ -13,17 +13,17 @@ use std::sync::Arc;
 use self::{autopilot::AutopilotTracker, plan::AutopilotView};
 use crate::{health::vitals::RaftVitals, net::cluster::ClusterHandle};
 
-/// What decisions about members are based on. Clones share it.
+/// The shared state on which membership decisions are based. Clones share it.
 #[derive(Clone)]
 pub(crate) struct MembershipManager {
     pub(crate) cluster: ClusterHandle,
     pub(crate) vitals: Arc<RaftVitals>,
-    /// What autopilot remembers.
+    /// Autopilot's state between polls.
     pub(crate) tracker: Arc<AutopilotTracker>,
 }
 
 impl MembershipManager {
-    /// The cluster as autopilot sees it; `None` on a node that does not lead.
+    /// The cluster as autopilot sees it; `None` unless this node is the leader.
     pub(crate) fn view(&self) -> Option<AutopilotView> {
         self.cluster
             .metrics(|metrics| self.tracker.view(metrics, self.cluster.timing))

@@ -1,8 +1,8 @@
-//! Carries out membership changes: those the leader plans by itself, and those it is asked for.
+//! Executes membership changes, both those that autopilot plans and those that are requested.
 //!
 //! Invariants
-//! - One change at a time, each against the membership it was planned on (a precondition where one is given).
-//! - Only the leader changes anything; a change that fails is planned anew from what is then true.
+//! - One change runs at a time, against the membership that it was planned on (enforced by a precondition where one is given).
+//! - Only the leader changes the membership. A failed change is planned again from the current state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,17 +28,16 @@ use crate::{
     types::{LogId, PeerInfo, TypeConfig, error::MembershipError},
 };
 
-/// How often autopilot polls the cluster and changes it. `None`: several times a second, so that a node that is ready
-/// does not wait.
+/// How often autopilot polls the cluster and changes it. `None` means several times a second, so that a node that is ready does not wait.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AutopilotIntervals {
     /// Time between two polls of the cluster's state.
     pub update: Option<Duration>,
-    /// Least time between two changes.
+    /// Minimum time between two changes.
     pub reconcile: Option<Duration>,
 }
 
-/// Polls for something to do until cancelled.
+/// The autopilot loop: plans and executes one action per poll, until cancelled.
 pub(crate) async fn run(
     members: MembershipManager,
     role: watch::Receiver<RaftRole>,
@@ -54,20 +53,23 @@ pub(crate) async fn run(
         let Some((action, membership_log_id)) = next_action(&members) else {
             continue;
         };
-        // What is half done is finished at once.
+
+        // A half-done change is finished without waiting for the interval.
         let is_too_soon = |since: Instant| {
             intervals
                 .reconcile
-                .is_some_and(|intervals| since.elapsed() < intervals)
+                .is_some_and(|min_interval| since.elapsed() < min_interval)
         };
         if action != AutopilotAction::FinishJoint && last_change.is_some_and(is_too_soon) {
             continue;
         }
+
         last_change = Some(Instant::now());
         let reason = match execute_action(&members, &role, action, membership_log_id).await {
             Ok(()) => String::new(),
             Err(reason) => reason,
         };
+        // A failure that repeats is logged once.
         if reason != last_reason && !reason.is_empty() {
             tracing::warn!("{reason}");
         }
@@ -75,15 +77,15 @@ pub(crate) async fn run(
     }
 }
 
-/// While this node leads, tells autopilot which members report damage. Runs until cancelled.
+/// While this node is the leader, polls the members for damage and reports it to autopilot. Runs until cancelled.
 pub(crate) async fn poll_damage(members: MembershipManager) {
     let cluster = &members.cluster;
     loop {
         tokio::time::sleep(cluster.timing.election_max).await;
         let view = members.view();
-        let member_ids = view.iter().flat_map(|view| view.membership.nodes());
-        let member_ids: Vec<u64> = member_ids.map(|(id, _)| *id).collect();
-        let damaged = member_ids.into_iter().map(async |id| {
+        let nodes = view.iter().flat_map(|view| view.membership.nodes());
+        let member_ids: Vec<u64> = nodes.map(|(id, _)| *id).collect();
+        let queries = member_ids.into_iter().map(async |id| {
             let health = if id == cluster.raft_id {
                 members.vitals.health()
             } else {
@@ -91,7 +93,7 @@ pub(crate) async fn poll_damage(members: MembershipManager) {
             };
             health.damaged.then_some(id)
         });
-        let damaged = futures_util::future::join_all(damaged).await;
+        let damaged = futures_util::future::join_all(queries).await;
         members
             .tracker
             .set_damaged(damaged.into_iter().flatten().collect());
@@ -108,13 +110,13 @@ async fn execute_action(
         return transfer_to_preferred_leader(members, role, to).await;
     }
     tracing::info!(?action, "changing the membership");
-    let (change, retain) = to_membership_change(action);
+    let MembershipChange { change, retain } = to_membership_change(action);
     change_membership_with_timeout(members, change, retain, membership_log_id)
         .await
         .map_err(|error| format!("a membership change failed: {error}"))
 }
 
-/// Autopilot's own leadership transfer, to a node that should rather lead.
+/// Autopilot's own leadership transfer, skipped if the preferred leader is stopping, damaged or short of disk space.
 async fn transfer_to_preferred_leader(
     members: &MembershipManager,
     role: &watch::Receiver<RaftRole>,
@@ -131,8 +133,9 @@ async fn transfer_to_preferred_leader(
             "node {to} is the preferred leader, but its disk is nearly full"
         ));
     }
+
     tracing::info!(to, "another node is the preferred leader");
-    // Before: this node may lead again before it comes to saying so.
+    // Recorded first: this node may be the leader again before the transfer returns.
     members.tracker.record_transfer(true);
     let deadline = Instant::now() + members.cluster.timing.election_max * 3;
     let result = transfer(
@@ -154,7 +157,7 @@ async fn change_membership_with_timeout(
     retain: bool,
     membership_log_id: Option<LogId>,
 ) -> Result<(), MembershipError> {
-    // A change that cannot commit must not keep the loop from seeing what is true later.
+    // A change that cannot commit must not block the loop from observing later states.
     let timeout = members.cluster.timing.election_max * 5;
     tokio::time::timeout(
         timeout,
@@ -164,13 +167,15 @@ async fn change_membership_with_timeout(
     .unwrap_or(Err(MembershipError::NoQuorum))
 }
 
-/// The view, and the log id of its membership; `None` on a node that does not lead, or while a change is in progress.
+/// The view and the log ID of its membership; `None` if this node is not the leader, or a change is in progress.
 fn committed_view(members: &MembershipManager) -> Option<(AutopilotView, Option<LogId>)> {
     members.cluster.metrics(|metrics| {
         let membership = &metrics.membership_config;
         let view = members.tracker.view(metrics, members.cluster.timing)?;
-        let is_committed = membership.log_id() == metrics.committed_membership_config.log_id();
-        is_committed.then(|| (view, *membership.log_id()))
+        if membership.log_id() != metrics.committed_membership_config.log_id() {
+            return None;
+        }
+        Some((view, *membership.log_id()))
     })
 }
 
@@ -179,41 +184,53 @@ fn next_action(members: &MembershipManager) -> Option<(AutopilotAction, Option<L
     Some((plan(&view)?, membership_log_id))
 }
 
-/// openraft's form of it, and whether voters that lose their vote stay as learners.
-fn to_membership_change(action: AutopilotAction) -> (ChangeMembers<u64, PeerInfo>, bool) {
+/// An [`AutopilotAction`] in openraft's form.
+struct MembershipChange {
+    change: ChangeMembers<u64, PeerInfo>,
+    /// Whether voters that lose their vote remain as learners.
+    retain: bool,
+}
+
+fn to_membership_change(action: AutopilotAction) -> MembershipChange {
     let set = |ids: Vec<u64>| ids.into_iter().collect::<BTreeSet<u64>>();
     match action {
-        // Adding nobody: openraft steps from the joint configuration to its second half. Who loses the vote stays as a
-        // learner, since nobody knows any more whether it was to leave; a replaced one is dropped next.
-        AutopilotAction::FinishJoint | AutopilotAction::Transfer(_) => {
-            (ChangeMembers::AddVoterIds(BTreeSet::new()), true)
-        }
+        // An empty change moves openraft from the joint configuration to its second half. A node that loses its vote remains as a learner, since it is no longer known whether it was meant to leave; a replaced one is dropped next.
+        AutopilotAction::FinishJoint | AutopilotAction::Transfer(_) => MembershipChange {
+            change: ChangeMembers::AddVoterIds(BTreeSet::new()),
+            retain: true,
+        },
         AutopilotAction::DropLearner(id) | AutopilotAction::RemoveDead { id, voter: false } => {
-            (ChangeMembers::RemoveNodes(set(vec![id])), true)
+            MembershipChange {
+                change: ChangeMembers::RemoveNodes(set(vec![id])),
+                retain: true,
+            }
         }
-        AutopilotAction::RemoveVoters(ids) => (ChangeMembers::RemoveVoters(set(ids)), false),
-        AutopilotAction::RemoveDead { id, voter: true } => {
-            (ChangeMembers::RemoveVoters(set(vec![id])), false)
-        }
-        AutopilotAction::Promote { id, replaces } => (
-            ChangeMembers::Batch(vec![
+        AutopilotAction::RemoveVoters(ids) => MembershipChange {
+            change: ChangeMembers::RemoveVoters(set(ids)),
+            retain: false,
+        },
+        AutopilotAction::RemoveDead { id, voter: true } => MembershipChange {
+            change: ChangeMembers::RemoveVoters(set(vec![id])),
+            retain: false,
+        },
+        AutopilotAction::Promote { id, replaces } => MembershipChange {
+            change: ChangeMembers::Batch(vec![
                 ChangeMembers::AddVoterIds(set(vec![id])),
                 ChangeMembers::RemoveVoters(set(replaces)),
             ]),
-            false,
-        ),
-        AutopilotAction::Reshape { promote, demote } => (
-            ChangeMembers::Batch(vec![
+            retain: false,
+        },
+        AutopilotAction::Reshape { promote, demote } => MembershipChange {
+            change: ChangeMembers::Batch(vec![
                 ChangeMembers::AddVoterIds(set(promote)),
                 ChangeMembers::RemoveVoters(set(demote)),
             ]),
-            true,
-        ),
+            retain: true,
+        },
     }
 }
 
-/// Makes one change and waits until it is committed. `seen`: fail unless this is the last membership. `retain`: voters
-/// that lose their vote stay as learners.
+/// Proposes one change and waits until it is committed. If `membership_log_id` is given, the change fails unless that is the latest membership. With `retain`, voters that lose their vote remain as learners.
 pub(crate) async fn change_membership(
     members: &MembershipManager,
     change: ChangeMembers<u64, PeerInfo>,
@@ -232,10 +249,9 @@ pub(crate) async fn change_membership(
         .map_err(membership_error)
 }
 
-/// Tries `attempt` against the newest membership until no other change gets in its way; the caller bounds the time.
+/// Retries `attempt` on the latest membership until no other change conflicts with it. The caller bounds the time.
 ///
-/// In the view, only who has answered since the call is there: one that has just died must not be counted on. So a
-/// quorum is waited for, as long as a node that is well takes to answer.
+/// In the view, only members that have responded since this call count as responsive, so that a node that has just died is not relied on. A missing quorum is therefore retried for as long as a healthy node may take to respond.
 async fn retry_on_committed_view<F>(
     members: &MembershipManager,
     attempt: impl Fn(AutopilotView, Option<LogId>) -> F,
@@ -263,7 +279,7 @@ where
     }
 }
 
-/// Members for which `which` holds.
+/// The Raft IDs of the members that satisfy `predicate`.
 fn matching_members(view: &AutopilotView, predicate: impl Fn(u64, &PeerInfo) -> bool) -> Vec<u64> {
     let members = view.membership.nodes();
     members
@@ -272,10 +288,10 @@ fn matching_members(view: &AutopilotView, predicate: impl Fn(u64, &PeerInfo) -> 
         .collect()
 }
 
-/// Removes members, voters or not; the leader only.
+/// Removes the matching members, voters or not. Leader only.
 ///
 /// # Errors
-/// `Refused` when the rest would have no quorum; `IsLeader`.
+/// `Quorum` if the remaining voters would have no quorum; `IsLeader`.
 pub(crate) async fn remove_members(
     members: &MembershipManager,
     predicate: impl Fn(u64, &PeerInfo) -> bool,
@@ -284,13 +300,14 @@ pub(crate) async fn remove_members(
         let ids = matching_members(&view, &predicate);
         async move {
             if ids.is_empty() {
-                // Gone already, by the first copy of this request for one; the caller has looked before.
+                // Already removed, for example by an earlier copy of this request. The caller has checked that the member existed.
                 return Ok(());
             }
             view.check_quorum_without(&ids)?;
             if ids.contains(&view.leader) {
                 return Err(MembershipError::IsLeader);
             }
+
             let voters = view.voters();
             let (voters, learners): (BTreeSet<u64>, BTreeSet<u64>) =
                 ids.into_iter().partition(|id| voters.contains(id));
@@ -305,10 +322,10 @@ pub(crate) async fn remove_members(
     .await
 }
 
-/// Takes a member's vote for good, or lets it have one again; the leader only.
+/// Marks a member as a non-voter and demotes it, or clears the mark so that it can be promoted again. Leader only.
 ///
 /// # Errors
-/// `Refused` when there is nothing to change, or when the rest would have no quorum; `IsLeader`.
+/// `Refused` if there is nothing to change; `Quorum` if the remaining voters would have no quorum; `IsLeader`.
 pub(crate) async fn set_non_voter(
     members: &MembershipManager,
     name: &str,
@@ -316,7 +333,7 @@ pub(crate) async fn set_non_voter(
 ) -> Result<(), MembershipError> {
     let proposed = &AtomicBool::new(false);
     retry_on_committed_view(members, |view, membership_log_id| {
-        // The newest of its name is meant.
+        // If several members have this name, use the newest.
         let id = matching_members(&view, |_, info| info.name == name).pop();
         async move {
             let id = id.ok_or_else(|| MembershipError::Unknown(name.to_owned()))?;
@@ -333,12 +350,14 @@ pub(crate) async fn set_non_voter(
                 };
                 return Err(MembershipError::Refused(format!("node `{name}` {reason}")));
             }
+
             if non_voter {
                 view.check_quorum_without(&[id])?;
                 if id == view.leader {
                     return Err(MembershipError::IsLeader);
                 }
             }
+
             let marked = PeerInfo { non_voter, ..info };
             let mut batch = vec![ChangeMembers::SetNodes(BTreeMap::from([(id, marked)]))];
             if non_voter {
@@ -358,7 +377,7 @@ pub(crate) async fn set_non_voter(
     .await
 }
 
-/// Takes a Raft id that was never used and never will be again, and adds its node as a learner.
+/// Adds a node as a learner under a new Raft ID. The ID is the index of a blank log entry, so it is never reused.
 pub(crate) async fn add_node(
     members: &MembershipManager,
     info: PeerInfo,
@@ -370,6 +389,7 @@ pub(crate) async fn add_node(
         .await
         .map_err(membership_error)?;
     let id = blank.log_id.index;
+
     loop {
         let added = members
             .cluster

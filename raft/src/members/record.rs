@@ -1,4 +1,4 @@
-//! What the cluster has on record about a member: announcing it, changing it, leaving.
+//! A member's record in the membership: announcing it, updating it, and leaving the cluster.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl MembershipManager {
-    /// Tells the leader how this node is reached.
+    /// Sends this node's addresses and version to the leader, unless they are already recorded.
     pub(crate) async fn announce(&self, info: PeerInfo) -> Result<(), MembershipError> {
         if self.cluster.is_leading() {
             return self.set_info(self.cluster.raft_id, info).await;
@@ -17,6 +17,7 @@ impl MembershipManager {
         if self.is_on_record(&info) {
             return Ok(());
         }
+
         let leader = self.cluster.leader();
         let (Some(links), Some(id)) = (&self.cluster.links, leader) else {
             return Err(MembershipError::NotLeader { leader });
@@ -73,8 +74,7 @@ impl MembershipManager {
         }
     }
 
-    /// Puts member `id`'s facts on record; the leader only. Its name never changes, and whether it may vote is the
-    /// operator's decision after it has joined.
+    /// Records `info` for member `id`. Leader only. The name never changes, and the recorded `non_voter` is kept: after a node has joined, that is the operator's decision.
     pub(crate) async fn set_info(&self, id: u64, info: PeerInfo) -> Result<(), MembershipError> {
         self.update_peer_info(id, |recorded| {
             if recorded.name != info.name {
@@ -91,7 +91,7 @@ impl MembershipManager {
         .await
     }
 
-    /// Changes what is on record about member `id`; the leader only.
+    /// Applies `change` to the record of member `id`. Leader only.
     pub(crate) async fn update_peer_info(
         &self,
         id: u64,
@@ -107,14 +107,16 @@ impl MembershipManager {
                     leader: self.cluster.leader(),
                 });
             }
+
             let recorded = recorded.ok_or(MembershipError::NotMember(id))?;
             let info = change(&recorded)?;
             if recorded == info {
                 return Ok(());
             }
+
             let change = openraft::ChangeMembers::SetNodes(BTreeMap::from([(id, info)]));
             match reconcile::change_membership(self, change, true, membership_log_id).await {
-                // Another change is in progress; the caller's limit bounds the wait for it.
+                // Another change is in progress; the caller's timeout bounds the wait for it.
                 Err(MembershipError::InProgress) => {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }

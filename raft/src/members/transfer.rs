@@ -1,11 +1,10 @@
 //! Leadership transfer.
 //!
-//! In: who is wanted. Out: when another node leads, or why none does.
+//! In: the requested target. Out: success once another node is the leader, or the reason for the failure.
 //!
 //! Invariants
-//! - While leadership is on offer this node takes no writes, and openraft never withdraws an offer. So one that is not
-//!   taken up is made again, to the next best node if any will do; in the worst case the voters elect by time-out.
-//! - A node that reports that it is stopping or damaged gets no offer.
+//! - While a transfer is pending this node accepts no writes, and openraft never withdraws a transfer. So one that is not accepted is repeated, with the next best node unless a node was named. In the worst case the voters elect a leader after an election timeout.
+//! - A node that reports that it is stopping or damaged is never the target.
 
 use tokio::{sync::watch, time::timeout_at};
 
@@ -23,17 +22,18 @@ use crate::{
     types::error::TransferError,
 };
 
-/// Transfers leadership and waits until another node has it.
+/// Transfers leadership and waits until another node is the leader.
 pub(crate) async fn transfer(
     members: &MembershipManager,
     mut role: watch::Receiver<RaftRole>,
     requested: &TransferTarget,
     deadline: Instant,
 ) -> Result<(), TransferError> {
-    // The members' answers stop with the first offer: who was well then is all there is to go by.
+    // The members' responses stop with the first attempt, so all attempts use the health seen before it.
     let view = members.view().ok_or(TransferError::NotLeader)?;
     let own_id = members.cluster.raft_id;
-    let (mut tried, mut unavailable) = (Vec::new(), Vec::new());
+    let mut tried = Vec::new();
+    let mut unavailable = Vec::new();
     loop {
         let excluded = [&tried[..], &unavailable[..]].concat();
         let target = match choose_transfer_target(&view, requested, &excluded) {
@@ -43,6 +43,7 @@ pub(crate) async fn transfer(
             }
             target => target?,
         };
+
         let health = fetch_health(
             &members.cluster,
             target,
@@ -60,6 +61,7 @@ pub(crate) async fn transfer(
             unavailable.push(target);
             continue;
         }
+
         if matches!(requested, TransferTarget::Named(_)) {
             notify_chosen_leader(members, &view, target).await;
         }
@@ -69,6 +71,7 @@ pub(crate) async fn transfer(
             .transfer_leader(target)
             .await
             .map_err(|fatal| TransferError::Fatal(fatal.to_string()))?;
+
         let attempt_deadline = deadline.min(Instant::now() + members.cluster.timing.election_min);
         let new_leader = role.wait_for(|role| role.leader.is_some_and(|leader| leader != own_id));
         if let Ok(Ok(role)) = timeout_at(attempt_deadline, new_leader).await {
@@ -81,7 +84,7 @@ pub(crate) async fn transfer(
     }
 }
 
-/// An operator wants a node of an older version to lead: it must not give leadership back at once.
+/// Tells a `target` of an older version that an operator chose it, so that its autopilot does not transfer leadership back at once.
 async fn notify_chosen_leader(members: &MembershipManager, view: &AutopilotView, target: u64) {
     let (Some(target_info), Some(links)) = (view.info(target), members.cluster.links.as_ref())
     else {
@@ -97,6 +100,9 @@ async fn notify_chosen_leader(members: &MembershipManager, view: &AutopilotView,
         .call(call, members.cluster.timing.heartbeat)
         .await;
     if let Err(error) = result {
-        tracing::warn!(%error, "failed to notify the next leader that it was chosen; it may transfer leadership back");
+        tracing::warn!(
+            %error,
+            "failed to notify the next leader that it was chosen; it may transfer leadership back"
+        );
     }
 }

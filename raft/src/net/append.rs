@@ -1,13 +1,12 @@
 //! The append stream to one member, dialing side: log entries pipelined over one connection.
 //!
-//! In: openraft's stream of append requests. Out: the answers, in order.
+//! In: openraft's stream of append requests. Out: the responses, in order.
 //!
 //! Invariants
-//! - Answers pair with requests by number; those of an abandoned session are skipped.
+//! - Responses are matched to requests by sequence number; those of an abandoned session are skipped.
 //! - At most [`MAX_IN_FLIGHT_REQUESTS`] or [`MAX_IN_FLIGHT_BYTES`] are in flight.
-//! - A conflict at an entry that the member has acknowledged is an error of that member's: openraft's leader would stop, or in
-//!   builds without debug assertions wait for it for ever.
-//! - When requests are in flight and nothing arrives for `silence`, the connection is given up.
+//! - A conflict at an entry that the member has acknowledged is reported as a failure of that member. Given the conflict, openraft's leader would stop or, in builds without debug assertions, wait for the member forever.
+//! - If requests are in flight and nothing arrives within the response timeout, the connection is closed.
 
 use std::{
     collections::VecDeque,
@@ -41,36 +40,44 @@ use crate::{
 
 const MAX_IN_FLIGHT_REQUESTS: usize = 64;
 const MAX_IN_FLIGHT_BYTES: usize = 16 << 20;
-/// Short, so that a node that comes back is caught up at once; long enough not to spin.
+/// Short, so that a returning node catches up at once, but long enough to avoid a busy loop.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
-/// The last entry that a member has acknowledged, and the term of the leader to which it did.
+/// The last entry that a member has acknowledged.
 #[derive(Default)]
-pub(crate) struct AckedIndex(Mutex<(u64, u64)>);
+pub(crate) struct AckedIndex(Mutex<Acknowledgment>);
+
+/// Ordered by term, then by index.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Acknowledgment {
+    /// The term of the leader that received it.
+    term: u64,
+    index: u64,
+}
 
 impl AckedIndex {
     fn record(&self, term: u64, index: u64) {
         let mut acked = lock(&self.0);
-        *acked = (*acked).max((term, index));
+        *acked = (*acked).max(Acknowledgment { term, index });
     }
 
     fn covers(&self, term: u64, index: u64) -> bool {
         let acked = *lock(&self.0);
-        acked.0 == term && index <= acked.1
+        acked.term == term && index <= acked.index
     }
 }
 
-/// Why nothing more is sent to a member.
-pub(crate) const ROLLED_BACK_MESSAGE: &str = "the node lacks entries that it has acknowledged: its disk was rolled back, or loses synced writes; restart it with an empty \
- data directory";
+/// The error for a member that has lost acknowledged entries. Replication to it stops.
+pub(crate) const ROLLED_BACK_MESSAGE: &str = "the node lacks entries that it has acknowledged: its \
+    disk was rolled back, or loses synced writes; restart it with an empty data directory";
 
-/// What outlives a session: the connection and the numbering on it.
+/// The state that outlives a session: the connection and its sequence number.
 pub(crate) struct AppendChannel {
     acked: Arc<AckedIndex>,
     pub(crate) connection: Option<PeerConnection>,
     seq: u64,
-    /// Failed attempts to connect in a row.
+    /// Consecutive failed connection attempts.
     consecutive_failures: u32,
 }
 
@@ -84,13 +91,13 @@ impl AppendChannel {
         }
     }
 
-    /// A connection for the sessions to come.
+    /// Sets the connection for later sessions, and resets the backoff.
     pub(crate) fn set_connection(&mut self, connection: PeerConnection) {
         self.connection = Some(connection);
         self.consecutive_failures = 0;
     }
 
-    /// For a connection that is idle: its write buffer has grown to the most that was ever sent at once, megabytes after a burst.
+    /// Frees the write buffer of an idle connection. It has grown to the largest write so far, which is megabytes after a burst.
     fn release_buffer(&mut self) {
         let buffer = self
             .connection
@@ -109,30 +116,34 @@ impl AppendChannel {
     }
 }
 
-/// One stream of requests and its answers.
-pub(crate) struct AppendClientSession<'lane, S> {
-    channel: &'lane mut AppendChannel,
+/// One stream of append requests and their responses.
+pub(crate) struct AppendClientSession<'channel, S> {
+    channel: &'channel mut AppendChannel,
     input: S,
     input_ended: bool,
-    /// Number of the session's first request.
+    /// Sequence number of the session's first request.
     first_seq: u64,
-    /// Of the leader whose requests these are.
+    /// The term of the leader that sends the requests.
     term: u64,
-    /// Number and size of what is in flight.
-    in_flight: VecDeque<(u64, usize)>,
+    in_flight: VecDeque<InFlightAppend>,
     in_flight_bytes: usize,
     response_timeout: Duration,
     deadline: Pin<Box<Sleep>>,
     ended: bool,
 }
 
-impl<'lane, S> AppendClientSession<'lane, S>
+struct InFlightAppend {
+    seq: u64,
+    bytes: usize,
+}
+
+impl<'channel, S> AppendClientSession<'channel, S>
 where
     S: Stream<Item = AppendRequest> + Unpin,
 {
-    /// Starts a session on `lane`, whose connection must be open.
+    /// Starts a session on `channel`, whose connection must be open.
     pub(crate) fn new(
-        channel: &'lane mut AppendChannel,
+        channel: &'channel mut AppendChannel,
         input: S,
         response_timeout: Duration,
     ) -> Self {
@@ -151,11 +162,12 @@ where
         }
     }
 
-    /// Sends what there is to send and there is room for.
+    /// Sends the available requests, up to the in-flight limits.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         let Some(connection) = self.channel.connection.as_mut() else {
             return Err(io::Error::from(io::ErrorKind::NotConnected));
         };
+
         while !self.input_ended
             && self.in_flight.len() < MAX_IN_FLIGHT_REQUESTS
             && self.in_flight_bytes < MAX_IN_FLIGHT_BYTES
@@ -173,31 +185,35 @@ where
                     let seq = self.channel.seq;
                     let body = AppendCall::from(&request);
                     let length = body.encoded_len();
+
                     if self.in_flight.is_empty() {
                         self.deadline
                             .as_mut()
                             .reset(Instant::now() + self.response_timeout);
                     }
-                    self.in_flight.push_back((seq, length));
+                    self.in_flight
+                        .push_back(InFlightAppend { seq, bytes: length });
                     self.in_flight_bytes += length;
+
                     let flags = if seq == self.first_seq {
                         FLAG_SESSION_START
                     } else {
                         0
                     };
-                    // Not by way of a `Frame`, which would copy the entries once more.
+                    // Written directly, since a `Frame` would copy the entries once more.
                     let buffer = connection.write_buffer_mut();
                     frame::write_header(FrameKind::Append, flags, seq, length, buffer)?;
                     body.encode(buffer)?;
                 }
             }
         }
+
         match Pin::new(connection).poll_flush(cx)? {
             Poll::Ready(()) | Poll::Pending => Ok(()),
         }
     }
 
-    /// The answer to the oldest request in flight.
+    /// Polls for the response to the oldest request in flight.
     fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<AppendResult>> {
         loop {
             let Some(connection) = self.channel.connection.as_mut() else {
@@ -210,15 +226,18 @@ where
                 }
                 Poll::Ready(Some(frame)) => frame,
             };
+
             if frame.kind != FrameKind::AppendReply {
                 return Poll::Ready(Err(io::Error::other(PeerError::UnexpectedMessage(
                     "a reply to an append",
                 ))));
             }
+            // A response that belongs to an abandoned session.
             if frame.seq < self.first_seq {
                 continue;
             }
-            let Some((seq, bytes)) = self.in_flight.pop_front() else {
+
+            let Some(InFlightAppend { seq, bytes }) = self.in_flight.pop_front() else {
                 return Poll::Ready(Err(io::Error::other(PeerError::OutOfOrder)));
             };
             if seq != frame.seq {
@@ -228,6 +247,7 @@ where
             self.deadline
                 .as_mut()
                 .reset(Instant::now() + self.response_timeout);
+
             let reply = AppendReply::decode(frame.body).map_err(io::Error::other)?;
             return Poll::Ready(reply.into_result().map_err(io::Error::other));
         }
@@ -267,6 +287,7 @@ where
         if this.ended {
             return Poll::Ready(None);
         }
+
         match this.poll_session(cx) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(None) => {
@@ -287,7 +308,7 @@ where
                 if let Ok(Some(id)) = &response {
                     this.channel.acked.record(this.term, id.index);
                 }
-                // After a conflict or a higher vote the other side takes nothing more in this session.
+                // After a conflict or a higher vote, the peer accepts no more requests in this session.
                 this.ended = response.is_err();
                 Poll::Ready(Some(Ok(response)))
             }

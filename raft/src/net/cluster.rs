@@ -1,4 +1,4 @@
-//! The cluster as this node sees it: who leads, and when a leader was last heard.
+//! The cluster as this node sees it: which node is the leader, and the time of the last contact with it.
 
 use std::{
     sync::{
@@ -26,15 +26,14 @@ pub(crate) struct ClusterHandle {
     pub(crate) links: Option<Arc<PeerLinks>>,
     pub(crate) timing: RaftTimeouts,
     pub(crate) log: LogStore,
-    /// When something last came from a leader, milliseconds after `started`.
+    /// Time of the last message from a leader, in milliseconds after `started`.
     last_leader_contact_ms: Arc<AtomicU64>,
-    /// The newest leader that something came from. Openraft knows it too, unless it waits for the disk to save its vote.
+    /// The newest leader that has sent a message. Openraft knows it too, except while it waits for the disk to save its vote.
     newest_leader: Arc<watch::Sender<LeaderId>>,
     started: Instant,
 }
 
-/// Election time-outs without a leader after which it is no election any more, but a node that is cut off or a cluster
-/// without a quorum.
+/// After this many election timeouts without a leader, the cause is not an election but a partitioned node or a lost quorum.
 const LEADERLESS_ELECTION_TIMEOUTS: u32 = 5;
 
 impl ClusterHandle {
@@ -60,7 +59,7 @@ impl ClusterHandle {
         }
     }
 
-    /// Something came from `leader`. One that this node has voted against is none any more.
+    /// Records a message from `leader`, unless this node has since voted for a newer candidate.
     pub(crate) fn record_contact_from(&self, leader: LeaderId) {
         let vote = self.log.vote().map(|vote| vote.leader_id);
         if vote.is_some_and(|vote| leader < vote) {
@@ -76,12 +75,12 @@ impl ClusterHandle {
         });
     }
 
-    /// The newest leader that something came from, now and whenever there is another.
+    /// Watches the newest leader that has sent a message.
     pub(crate) fn newest_leader(&self) -> watch::Receiver<LeaderId> {
         self.newest_leader.subscribe()
     }
 
-    /// Something came from a leader, or this node leads.
+    /// Records that a leader has just sent a message, or that this node is the leader.
     pub(crate) fn record_leader_contact(&self) {
         let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.last_leader_contact_ms.store(now, Ordering::Relaxed);
@@ -91,30 +90,32 @@ impl ClusterHandle {
         self.started + Duration::from_millis(self.last_leader_contact_ms.load(Ordering::Relaxed))
     }
 
-    /// How long nothing has come from a leader; since the start, if nothing ever has.
+    /// Time since the last message from a leader, or since startup if there was none.
     pub(crate) fn time_since_leader_contact(&self) -> Duration {
         self.last_leader_contact().elapsed()
     }
 
-    /// Whether this node leads and its quorum answers, or a leader was heard of lately.
+    /// Whether this node is the leader and its quorum responds, or another leader was in contact recently.
     pub(crate) fn has_leader(&self) -> bool {
         let max_silence = self.timing.election_max * LEADERLESS_ELECTION_TIMEOUTS;
         let quorum_ack_age = self.metrics(|metrics| {
+            if !self.is_leader_in(metrics) {
+                return None;
+            }
             let is_sole_voter = metrics.membership_config.voter_ids().eq([metrics.id]);
-            let acked = metrics
-                .last_quorum_acked
-                .as_ref()
-                .filter(|_| !is_sole_voter);
-            let is_leading = self.is_leader_in(metrics);
-            is_leading.then(|| acked.map(age).unwrap_or_default())
+            if is_sole_voter {
+                return Some(Duration::ZERO);
+            }
+            let acked = metrics.last_quorum_acked.as_ref();
+            Some(acked.map(age).unwrap_or_default())
         });
         quorum_ack_age.unwrap_or_else(|| self.time_since_leader_contact()) < max_silence
     }
 
-    /// In whose words this node was removed from the cluster, if that is certain.
+    /// The reason that a peer gave for this node's removal from the cluster, if the removal is certain.
     pub(crate) fn removal_reason(&self) -> Option<String> {
         let links = self.links.as_ref()?;
-        // Also while there is a leader: former members may have a quorum among themselves, whose writes would be lost.
+        // This applies even while there is a leader: former members may have a quorum among themselves, whose writes would be lost.
         if let Some(reason) = links.dialer.superseded_reason() {
             return Some(reason.clone());
         }
@@ -124,7 +125,7 @@ impl ClusterHandle {
         is_confirmed.then_some(notices.reason)
     }
 
-    /// Reads openraft's metrics without holding them.
+    /// Calls `read` on openraft's metrics, which are borrowed only for that call.
     pub(crate) fn metrics<T>(&self, read: impl FnOnce(&OpenraftMetrics) -> T) -> T {
         read(&self.raft_core.metrics().borrow_watched())
     }
@@ -133,12 +134,12 @@ impl ClusterHandle {
         self.metrics(|metrics| self.is_leader_in(metrics))
     }
 
-    /// Openraft takes itself for the leader while it waits for the disk to save the vote for another one.
+    /// Openraft still considers itself the leader while it waits for the disk to save its vote for another one.
     fn is_leader_in(&self, metrics: &OpenraftMetrics) -> bool {
         metrics.state.is_leader() && *self.newest_leader.borrow() <= metrics.vote.leader_id
     }
 
-    /// Whether this node leads and a quorum has confirmed it within one election time-out.
+    /// Whether this node is the leader and a quorum has confirmed that within one election timeout.
     pub(crate) fn is_leading_with_quorum(&self) -> bool {
         self.metrics(|metrics| {
             metrics.state.is_leader()
@@ -148,22 +149,21 @@ impl ClusterHandle {
         })
     }
 
-    /// A peer connected: if its log stream waits in a back-off, that ends now.
+    /// Ends the replication backoff for peer `id`, which has just connected.
     pub(crate) async fn reset_backoff(&self, id: u64) {
         if self.is_leading() {
-            // An error means that Raft has stopped, which its owner learns elsewhere.
+            // An error means that Raft has stopped, which `Raft::wait_for_fatal_error` reports.
             drop(self.raft_core.trigger().reset_backoff([id]).await);
         }
     }
 
-    /// The leader's Raft id, if known.
+    /// The leader's Raft ID, if known.
     pub(crate) fn leader(&self) -> Option<u64> {
         self.metrics(|metrics| known_leader(metrics, self.timing))
     }
 }
 
-/// The leader as far as this node can tell. Itself only while it does lead and its quorum answers: openraft goes on
-/// naming a node that has restarted, or that has lost its quorum.
+/// The leader as far as this node can tell. It names itself only while it is the leader and its quorum responds: openraft continues to name a node that has restarted or lost its quorum.
 pub(crate) fn known_leader(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> Option<u64> {
     let is_leading = metrics.state.is_leader() && is_quorum_responsive(metrics, timing);
     metrics
@@ -171,7 +171,7 @@ pub(crate) fn known_leader(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> O
         .filter(|leader| *leader != metrics.id || is_leading)
 }
 
-/// Whether a leader's quorum has answered it lately; true as well before its first answer.
+/// Whether a leader's quorum has responded recently. Also true before its first response.
 pub(crate) fn is_quorum_responsive(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> bool {
     let is_sole_voter = metrics.membership_config.voter_ids().eq([metrics.id]);
     let has_recent_ack = metrics

@@ -1,11 +1,10 @@
-//! A connection for calls to one member, dialing side: many calls at once, each with its own deadline.
+//! A connection for calls to one member, dialing side: many concurrent calls, each with its own deadline.
 //!
-//! In: calls. Out: answers, matched by number, in any order.
+//! In: calls. Out: responses, matched by sequence number, in any order.
 //!
 //! Invariants
-//! - A call is never sent twice by this layer.
-//! - A connection on which calls wait and nothing arrives for [`ControlLink::response_timeout`], since the oldest of them or since
-//!   the last answer, is given up, so that a half-dead one does not swallow calls for minutes.
+//! - This layer never sends a call twice.
+//! - If calls are pending and nothing arrives for [`ControlLink::response_timeout`], counted from the oldest call or the last response, the connection is closed. A half-open connection would otherwise swallow calls for minutes.
 
 use std::{
     io,
@@ -35,12 +34,12 @@ use crate::{
     process::{IdMap, lock},
 };
 
-/// Calls that may wait for one member.
+/// Maximum number of calls to one member that are queued, and that are in flight.
 const MAX_CALLS: usize = 256;
-/// Bytes after which no more calls go out in the same write: answers are not read meanwhile, and a write has a limit.
+/// No more calls are added to a write of this size: responses are not read during a write, and a write has a timeout.
 const MAX_WRITE_BYTES: usize = 1 << 20;
 
-/// Why a call has no answer. In every case it may have been carried out, unless the variant says otherwise.
+/// Why a call got no response. The peer may have executed it, unless the variant says otherwise.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerCallError {
     #[error("no connection: {0}")]
@@ -55,12 +54,12 @@ pub(crate) enum PeerCallError {
 
 type PendingCall = (PeerCall, oneshot::Sender<Result<PeerReply, PeerCallError>>);
 
-/// The connection to one member for one purpose; dials when there is something to say.
+/// The connection to one member for one purpose. It is dialed on demand.
 pub(crate) struct ControlLink {
     id: u64,
     purpose: ConnectionPurpose,
     dialer: Arc<Dialer>,
-    /// Longest silence while calls wait.
+    /// How long the peer may be silent while calls are pending.
     response_timeout: Duration,
     closing: CancellationToken,
     role: watch::Receiver<RaftRole>,
@@ -90,7 +89,7 @@ impl ControlLink {
         }
     }
 
-    /// Sends `call` and waits for its answer, at most `limit`.
+    /// Sends `call` and waits up to `call_timeout` for its response.
     pub(crate) async fn call(
         &self,
         call: PeerCall,
@@ -110,6 +109,7 @@ impl ControlLink {
         }
     }
 
+    /// The queue of the connection's task, which is spawned if it is not running.
     fn sender(&self) -> mpsc::Sender<PendingCall> {
         let mut calls = lock(&self.calls);
         if let Some(sender) = calls.as_ref().filter(|sender| !sender.is_closed()) {
@@ -152,6 +152,7 @@ impl ControlConnection {
             | ConnectionPurpose::Snapshot
             | ConnectionPurpose::Repair => self.dialer.open(self.id, self.purpose).await,
         };
+
         let connection = match opened {
             Ok(connection) => connection,
             Err(error) => {
@@ -167,6 +168,7 @@ impl ControlConnection {
                 return;
             }
         };
+
         if std::mem::replace(&mut *lock(&self.is_down), false) {
             tracing::info!(node = self.id, "reconnected to a member");
         }
@@ -183,13 +185,14 @@ impl ControlConnection {
         let mut in_flight: IdMap<oneshot::Sender<Result<PeerReply, PeerCallError>>> =
             IdMap::default();
         let mut seq = 0u64;
-        // Since when something is asked and nothing comes back; callers giving up do not reset it.
+        // Start of the current wait for a response. A caller that gives up does not reset it.
         let mut waiting_since: Option<Instant> = None;
+
         loop {
             let deadline = waiting_since.map(|since| since + self.response_timeout);
             in_flight.retain(|_, tx| !tx.is_closed());
             tokio::select! {
-                // Answers first: one that came during a long write proves that the other side is there.
+                // Responses first: one that arrived during a long write proves that the peer is alive.
                 biased;
                 frame = connection.next() => {
                     let Some(frame) = frame.transpose()? else {
@@ -200,14 +203,18 @@ impl ControlConnection {
                         // The caller may have given up waiting.
                         drop(tx.send(Ok(reply)));
                     }
-                    waiting_since = (!in_flight.is_empty()).then(Instant::now);
+                    waiting_since = if in_flight.is_empty() {
+                        None
+                    } else {
+                        Some(Instant::now())
+                    };
                 }
                 call = calls.recv(), if in_flight.len() < MAX_CALLS => {
                     let Some(mut next) = call else {
                         return Ok(());
                     };
                     waiting_since.get_or_insert_with(Instant::now);
-                    // What waits already goes out in the same write.
+                    // Calls that are already queued go out in the same write.
                     let sending = async {
                         let mut bytes = 0;
                         loop {
@@ -254,14 +261,14 @@ fn decode_reply(frame: Frame) -> io::Result<(u64, PeerReply)> {
         return Err(io::Error::other(PeerError::UnexpectedMessage("a reply")));
     }
     let message = PeerReplyMessage::decode(frame.body).map_err(io::Error::other)?;
-    // A kind of answer that this version does not know.
+    // `None` is a response type that this version does not know.
     let reply = message
         .reply
         .unwrap_or_else(|| PeerReply::Failed("a response of an unknown type".to_owned()));
     Ok((frame.seq, reply))
 }
 
-/// An error with its causes, in one line.
+/// Formats an error and its causes on one line.
 pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -289,7 +296,7 @@ mod tests {
 
     type Answer = oneshot::Receiver<Result<PeerReply, PeerCallError>>;
 
-    /// A connection whose other side the test plays.
+    /// A connection on which the test acts as the peer.
     struct Wire {
         calls: mpsc::Sender<PendingCall>,
         peer: Framed<DuplexStream, FrameCodec>,
@@ -372,7 +379,7 @@ mod tests {
         let last = Instant::now();
         wire.answer(first).await;
         assert!(matches!(answered.await, Ok(Ok(PeerReply::Done(true)))));
-        // The answer counts as a sign of life, and is the last one.
+        // This response restarts the response timeout, and no other follows.
         let Ok(lost) = timeout(LONG, lost).await else {
             panic!("the second call still waits");
         };
@@ -412,7 +419,7 @@ mod tests {
         assert!(slow.try_recv().is_err());
         wire.answer(slow_seq).await;
         assert!(slow.await.unwrap().is_ok());
-        // Nothing is asked, so nothing is missing.
+        // No call is pending, so the response timeout does not apply.
         tokio::time::sleep(SILENCE * 2).await;
         let after = wire.ask(PeerCall::Standing(true));
         let seq = wire.take().await;
@@ -426,7 +433,7 @@ mod tests {
         let asked = wire.ask(PeerCall::Standing(true));
         let seq = wire.take().await;
         wire.answer(seq).await;
-        // As a long write does: the answer and the end of the silence are found together.
+        // As after a long write, the response and the timeout become ready together.
         tokio::time::advance(SILENCE * 2).await;
         assert!(asked.await.unwrap().is_ok());
     }
@@ -442,7 +449,7 @@ mod tests {
         };
         let answers: Vec<Answer> = (0..12).map(|_| wire.ask(large())).collect();
         for _ in 0..answers.len() {
-            // A slow network: two of them in half the time that one write may take.
+            // A slow network: two calls are read in half the write timeout.
             tokio::time::sleep(SILENCE / 4).await;
             let seq = wire.take().await;
             wire.answer(seq).await;

@@ -1,6 +1,6 @@
-//! Why this node ends a connection to a peer.
+//! Why this node closes a connection to a peer.
 
-/// The source of the `io::Error` with which a connection ends.
+/// The source of the `io::Error` with which a connection is closed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerError {
     #[error("the peer sent something other than {0}")]

@@ -1,16 +1,15 @@
 //! Keeps nodes of different [epochs](Epoch) apart, so that former members cannot disturb a recovered cluster.
 //!
-//! Raft ids cannot do it: former members that have a quorum among themselves assign the same ids as the recovered cluster.
+//! Raft IDs are not sufficient: former members that have a quorum among themselves assign the same IDs as the recovered cluster.
 //!
 //! Invariants
 //! - A node of an earlier epoch is refused at the handshake, before it can learn a term.
-//! - A running node that is in a recovered epoch never leaves it: a later one may descend from a fork. That takes a `peers.json`.
-//! - A node that was never recovered, such as a joiner, accepts any epoch. Only a cluster that has it as a member dials it.
+//! - A running node in a recovered epoch never leaves it, because a later epoch may descend from a fork. Leaving requires a `peers.json`.
+//! - A node that was never recovered, such as a joining node, accepts any epoch. Only a cluster that has it as a member dials it.
 
 use crate::types::epoch::Epoch;
 
-/// Whether a node in epoch `own` accepts a connection from one in epoch `peer`. Version 0.1.0 sends no epoch; after a recovery it
-/// is accepted only if it `is_known` as a member.
+/// Whether a node in epoch `own` accepts a connection from one in epoch `peer`. Version 0.1.0 sends no epoch; after a recovery it is accepted only if it is a known member.
 pub(super) fn accepts(own: Epoch, peer: Option<Epoch>, is_known_member: bool) -> bool {
     match peer {
         Some(peer) => peer == own || own == Epoch::default(),
@@ -18,16 +17,18 @@ pub(super) fn accepts(own: Epoch, peer: Option<Epoch>, is_known_member: bool) ->
     }
 }
 
-/// Why node `from` is refused; `is_out`: it is certainly no member.
+/// The reason for refusing node `from`. `is_removed` means that it is certainly not a member.
 pub(super) fn rejection_message(from: u64, is_removed: bool) -> String {
     if !is_removed {
         return format!(
-            "the cluster was recovered with raft/peers.json, and node {from} has not been part of it since"
+            "the cluster was recovered with raft/peers.json, and node {from} has not been part of \
+             it since"
         );
     }
     format!(
-        "the cluster was recovered with raft/peers.json without node {from}, which must rejoin with an empty data directory; \
-         keep the old one, as it may hold writes that the recovered cluster lacks"
+        "the cluster was recovered with raft/peers.json without node {from}, which must rejoin \
+         with an empty data directory; keep the old one, as it may hold writes that the recovered \
+         cluster lacks"
     )
 }
 
@@ -38,7 +39,8 @@ mod tests {
     #[test]
     fn a_recovered_node_accepts_only_its_own_epoch() {
         let original = Epoch::default();
-        let (recovered, fork) = (original.next(1), original.next(2));
+        let recovered = original.next(1);
+        let fork = original.next(2);
         for (own, peer, is_known, want) in [
             (original, None, false, true),
             (original, Some(original), false, true),

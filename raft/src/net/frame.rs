@@ -1,6 +1,6 @@
 //! Frames on a connection between nodes: `length u32 BE | kind u8 | flags u8 | zero u16 | seq u64 BE | body`.
 //!
-//! `length` counts everything behind itself. Bodies are prost messages ([`super::wire`]), or bytes of a file.
+//! `length` counts all bytes that follow it. Bodies are prost messages ([`super::wire`]), or bytes of a file.
 //!
 //! Invariants
 //! - A frame above [`MAX_FRAME`] is refused from its header alone: a peer cannot make this node allocate more.
@@ -11,12 +11,12 @@ use std::io;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio_util::codec::{Decoder, Encoder};
 
-/// Largest frame without its length field, bytes.
+/// Maximum size of a frame in bytes, without its length field.
 pub(crate) const MAX_FRAME: usize = 8 << 20;
 const LENGTH_PREFIX_BYTES: usize = 4;
 const HEADER_BYTES: usize = 12;
 
-/// What a frame's body is. Numbers are never reused.
+/// The type of a frame's body. The numbers on the wire are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FrameKind {
     /// First frame of the dialing side.
@@ -25,15 +25,15 @@ pub(crate) enum FrameKind {
     Welcome,
     /// Request on an append connection.
     Append,
-    /// Its answer, in order.
+    /// Response to an `Append`, in request order.
     AppendReply,
     /// Request on a control connection.
     Call,
-    /// Its answer, in any order, under the same `seq`.
+    /// Response to a `Call`, in any order, with the same `seq`.
     Reply,
     /// From the sender of a snapshot.
     Snapshot,
-    /// Bytes of a file of a snapshot; no prost message.
+    /// Raw bytes of a snapshot file; not a prost message.
     SnapshotData,
     /// From the receiver of a snapshot.
     SnapshotReply,
@@ -70,7 +70,7 @@ impl FrameKind {
     }
 }
 
-/// On [`FrameKind::Append`]: the first request of a new session; what is left of the one before is void.
+/// Marks the first [`FrameKind::Append`] of a new session. The remaining requests of the previous session are discarded.
 pub(crate) const FLAG_SESSION_START: u8 = 1;
 
 /// One frame.
@@ -82,7 +82,7 @@ pub(crate) struct Frame {
     pub(crate) body: Bytes,
 }
 
-/// Cuts a byte stream into frames.
+/// Splits a byte stream into frames, and writes frames to one.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FrameCodec;
 
@@ -94,17 +94,19 @@ impl Decoder for FrameCodec {
         let Some(length) = src.first_chunk::<LENGTH_PREFIX_BYTES>() else {
             return Ok(None);
         };
-        // A length above `usize` cannot occur below the limit, so saturating is refusing.
+        // A length that overflows `usize` is above the limit too, so saturating rejects it.
         let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
         if !(HEADER_BYTES..=MAX_FRAME).contains(&length) {
             return Err(invalid_data(format!(
                 "invalid frame length: {length} bytes"
             )));
         }
+
         if src.len() < LENGTH_PREFIX_BYTES + length {
             src.reserve(LENGTH_PREFIX_BYTES + length - src.len());
             return Ok(None);
         }
+
         let mut frame = src.split_to(LENGTH_PREFIX_BYTES + length).freeze();
         frame.advance(LENGTH_PREFIX_BYTES);
         let (kind, flags, zero, seq) = (
@@ -119,6 +121,7 @@ impl Decoder for FrameCodec {
         if zero != 0 {
             return Err(invalid_data("malformed frame header".to_owned()));
         }
+
         Ok(Some(Frame {
             kind,
             flags,
@@ -138,7 +141,7 @@ impl Encoder<Frame> for FrameCodec {
     }
 }
 
-/// Adds the header of a frame to `dst`, and makes room for the `body` bytes that must follow.
+/// Appends a frame header to `dst`, and reserves space for the `body_len` bytes that must follow.
 pub(crate) fn write_header(
     kind: FrameKind,
     flags: u8,

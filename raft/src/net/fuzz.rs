@@ -44,7 +44,8 @@ pub(crate) const PARSERS: &[RaftFuzzTarget] = &[
 ];
 
 fn seed_frames() -> Vec<Frame> {
-    let (vote, last) = (Vote::new_committed(1, 1), Some(log_id(1, 1, 2)));
+    let vote = Vote::new_committed(1, 1);
+    let last = Some(log_id(1, 1, 2));
     let append = AppendCall::from(&AppendRequest {
         vote,
         prev_log_id: None,
@@ -65,6 +66,7 @@ fn seed_frames() -> Vec<Frame> {
         report: Some(PeerRecoveryReport::default()),
         ..HelloReply::default()
     };
+
     let calls = [
         PeerCall::Append(append.clone()),
         PeerCall::Vote(
@@ -82,6 +84,7 @@ fn seed_frames() -> Vec<Frame> {
         }),
         PeerCall::PollCheck(PollCheckCall::default()),
     ];
+
     let replies = [
         PeerReply::Vote(
             (&VoteResponse::<TypeConfig> {
@@ -97,6 +100,7 @@ fn seed_frames() -> Vec<Frame> {
             first_answer: Some("a".into()),
         }),
     ];
+
     let mut frames = vec![
         message_frame(FrameKind::Hello, &hello),
         message_frame(FrameKind::Welcome, &welcome),
@@ -126,9 +130,10 @@ fn stream_seeds() -> Vec<Vec<u8>> {
     seed_frames().chunks(2).map(encode_frames).collect()
 }
 
-/// The frames before the first error, when the bytes arrive `step` at a time.
+/// The frames before the first error, when the bytes arrive `chunk_size` at a time.
 fn decode_in_chunks(input: &[u8], chunk_size: usize) -> Vec<Frame> {
-    let (mut buffer, mut frames) = (BytesMut::new(), Vec::new());
+    let mut buffer = BytesMut::new();
+    let mut frames = Vec::new();
     for piece in input.chunks(chunk_size) {
         buffer.extend_from_slice(piece);
         while let Some(decoded) = FrameCodec.decode(&mut buffer).transpose() {
@@ -141,7 +146,7 @@ fn decode_in_chunks(input: &[u8], chunk_size: usize) -> Vec<Frame> {
     frames
 }
 
-/// Frames do not depend on how the bytes arrive, and encode to the same bytes.
+/// Checks that the frames do not depend on how the bytes arrive, and that they encode to the same bytes.
 fn fuzz_stream(input: &[u8]) -> bool {
     let frames = decode_in_chunks(input, usize::MAX);
     assert_eq!(decode_in_chunks(input, 13), frames);
@@ -161,7 +166,7 @@ fn body_seeds() -> Vec<Vec<u8>> {
     seed_frames().into_iter().map(seed).collect()
 }
 
-/// `index into KINDS | body`, so that a mutation need not fit the frame's length.
+/// The input is `index into KINDS | body`, so that a mutation need not match a frame's length field.
 fn fuzz_body(input: &[u8]) -> bool {
     let frame = input.split_first().and_then(|(kind, body)| {
         let kind = *KINDS.get(usize::from(*kind))?;
@@ -192,7 +197,7 @@ fn check_message(frame: Frame) -> Option<()> {
     }
 }
 
-/// A message that decodes survives encoding.
+/// Decodes a message, and checks that it survives an encoding round trip.
 fn decode_round_trip<M: Message + Default + PartialEq>(frame: Frame) -> Option<M> {
     let message = M::decode(frame.body).ok()?;
     assert!(M::decode(message.encode_to_vec().as_slice()).unwrap() == message);

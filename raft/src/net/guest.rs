@@ -22,7 +22,7 @@ pub struct GuestProtocol {
 }
 
 impl GuestProtocol {
-    /// Connections that offer `alpn` are authenticated by `tls` and passed to `owner`, or closed if that is full.
+    /// Connections that offer `alpn` are authenticated by `tls` and sent to `handler`, or closed if that channel is full.
     #[must_use]
     pub fn new(
         alpn: &'static str,
@@ -36,7 +36,7 @@ impl GuestProtocol {
 /// The guest protocol in effect.
 pub(crate) type SharedGuestProtocol = Arc<ArcSwapOption<GuestProtocol>>;
 
-/// Completes the TLS handshake. `None`: it was a guest's, and its owner has the connection.
+/// Completes the TLS handshake. Returns `None` for a guest, whose connection has been passed to its handler.
 pub(super) async fn accept(
     tcp: TcpStream,
     member_tls: &Arc<ServerConfig>,

@@ -1,11 +1,10 @@
 //! Limits unauthenticated connections on the cluster port.
 //!
-//! In: where each comes from. Out: a place, which it may lose before it is done.
+//! In: each connection's source address. Out: a permit, which may be revoked before the handshake completes.
 //!
 //! Invariants
-//! - Every connection gets a place at once. If none is free, the address that holds most of them loses its oldest.
-//! - So a peer, whose handshake takes milliseconds, is kept out only by clients that take all places anew in that time, and
-//!   clients at one address cannot do that to a peer at another.
+//! - Every connection gets a permit at once. If none is free, the address that holds the most permits loses its oldest.
+//! - So a peer, whose handshake takes milliseconds, is locked out only by clients that replace all permits within that time, and clients at one address cannot do that to a peer at another.
 
 use std::{
     cmp::Reverse,
@@ -19,21 +18,20 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{net::error::PeerError, process::lock};
 
-/// Handshakes in flight.
 const MAX_IN_FLIGHT_HANDSHAKES: usize = 256;
 
-/// The places of a node.
+/// Issues a node's handshake permits.
 #[derive(Default)]
 pub(crate) struct HandshakeLimiter(Mutex<HandshakeTable>);
 
 #[derive(Default)]
 struct HandshakeTable {
-    /// In the order in which they came.
+    /// By permit ID, which is the order of arrival.
     permits: BTreeMap<u64, (IpAddr, CancellationToken)>,
     last_id: u64,
 }
 
-/// A place; free when dropped.
+/// Permission for one handshake, released on drop.
 pub(crate) struct HandshakePermit {
     limiter: Arc<HandshakeLimiter>,
     id: u64,
@@ -41,7 +39,7 @@ pub(crate) struct HandshakePermit {
 }
 
 impl HandshakeLimiter {
-    /// A place for a connection from `address`.
+    /// Issues a permit for a connection from `address`, evicting another handshake if necessary.
     pub(crate) fn acquire(self: &Arc<Self>, address: IpAddr) -> HandshakePermit {
         let mut table = lock(&self.0);
         if table.permits.len() >= MAX_IN_FLIGHT_HANDSHAKES
@@ -51,7 +49,8 @@ impl HandshakeLimiter {
             evicted.cancel();
         }
         table.last_id += 1;
-        let (id, evicted) = (table.last_id, CancellationToken::new());
+        let id = table.last_id;
+        let evicted = CancellationToken::new();
         table
             .permits
             .insert(id, (source_prefix(address), evicted.clone()));
@@ -64,7 +63,7 @@ impl HandshakeLimiter {
 }
 
 impl HandshakeTable {
-    /// The oldest place of the address that holds most.
+    /// The ID of the oldest permit of the address that holds the most.
     fn oldest_of_busiest_source(&self) -> Option<u64> {
         let mut per_source: HashMap<IpAddr, (usize, Reverse<u64>)> = HashMap::new();
         for (id, (address, _)) in &self.permits {
@@ -78,7 +77,7 @@ impl HandshakeTable {
 }
 
 impl HandshakePermit {
-    /// What comes of `handshake`, unless others need the place.
+    /// Runs `handshake`, and fails if the permit is evicted first.
     pub(crate) async fn run<T>(
         self,
         handshake: impl Future<Output = io::Result<T>>,
@@ -94,7 +93,7 @@ impl Drop for HandshakePermit {
     }
 }
 
-/// What one owner of addresses is counted by: with IPv6 a whole network of 2^64 belongs to one.
+/// The address under which a source is counted. With IPv6, one owner has a whole /64 network.
 fn source_prefix(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),

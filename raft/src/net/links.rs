@@ -1,4 +1,4 @@
-//! This node's connections to the other members, and what it has sent and heard on them.
+//! This node's connections to the other members, and a record of what was sent and acknowledged on them.
 
 use std::{
     error::Error,
@@ -29,20 +29,19 @@ use crate::{
 pub(crate) struct PeerLinks {
     pub(super) raft_id: u64,
     pub(crate) dialer: Arc<Dialer>,
-    /// What each member has acknowledged, whichever client of openraft's heard it.
+    /// The last entry that each member has acknowledged, shared by all of openraft's clients for it.
     acked: Mutex<IdMap<Arc<AckedIndex>>>,
     control: Mutex<IdMap<Arc<ControlLink>>>,
     propose: Mutex<IdMap<Arc<ControlLink>>>,
     pub(super) response_timeout: Duration,
     closing: CancellationToken,
-    /// Index of the snapshot that each member is being sent.
+    /// Index of the snapshot that is being sent to each member.
     snapshots_in_flight: Mutex<IdMap<u64>>,
     /// Why the last snapshot for a member was not sent.
     last_snapshot_errors: Mutex<IdMap<String>>,
     pub(super) counters: Arc<SnapshotCounters>,
     /// See [`PeerLinks::announced_commit_index`].
     announced_commit_index: AtomicU64,
-    /// The part this node plays.
     role: watch::Receiver<RaftRole>,
 }
 
@@ -71,12 +70,12 @@ impl PeerLinks {
         }
     }
 
-    /// Highest log index that this node has told another is committed: what any other has applied on its word is not behind it.
+    /// The highest commit index that this node has sent to another node. No node has applied more than that on this node's authority.
     pub(crate) fn announced_commit_index(&self) -> u64 {
         self.announced_commit_index.load(Ordering::SeqCst)
     }
 
-    /// Another node is about to be told.
+    /// Records a commit index. Must be called before that index is sent to another node.
     pub(super) fn announce_commit_index(&self, committed: Option<u64>) {
         if let Some(index) = committed {
             self.announced_commit_index
@@ -84,7 +83,7 @@ impl PeerLinks {
         }
     }
 
-    /// Index of the snapshot that member `id` is being sent.
+    /// Index of the snapshot that is being sent to member `id`.
     pub(crate) fn snapshots_in_flight(&self, id: u64) -> Option<u64> {
         lock(&self.snapshots_in_flight).get(&id).copied()
     }
@@ -106,7 +105,7 @@ impl PeerLinks {
         self.link(&self.control, id, ConnectionPurpose::Control)
     }
 
-    /// For commands that member `id`, the leader, shall propose.
+    /// The link for forwarding commands to member `id`, the leader.
     pub(crate) fn propose(&self, id: u64) -> Arc<ControlLink> {
         self.link(&self.propose, id, ConnectionPurpose::Propose)
     }
@@ -131,7 +130,7 @@ impl PeerLinks {
         Arc::clone(link)
     }
 
-    /// Drops the links to nodes that are no members any more.
+    /// Drops the links to nodes that are no longer members.
     pub(crate) fn retain(&self, directory: &PeerDirectory) {
         lock(&self.acked).retain(|id, _| directory.contains(*id));
         lock(&self.control).retain(|id, _| directory.contains(*id));
@@ -139,7 +138,7 @@ impl PeerLinks {
     }
 }
 
-/// A member is being sent a snapshot as long as this is there.
+/// Marks a snapshot transfer to a member as in flight until dropped.
 pub(super) struct SnapshotSendGuard {
     links: Arc<PeerLinks>,
     id: u64,
@@ -149,7 +148,8 @@ pub(super) struct SnapshotSendGuard {
 impl SnapshotSendGuard {
     pub(super) fn record_result(&self, result: &Result<Vote, impl Error>) {
         let counters = &self.links.counters;
-        let (node, index) = (self.id, self.index);
+        let node = self.id;
+        let index = self.index;
         match result {
             Ok(_) => {
                 increment(&counters.sent, 1);
@@ -159,7 +159,7 @@ impl SnapshotSendGuard {
             Err(error) => {
                 increment(&counters.send_failures, 1);
                 let reason = error_chain(error);
-                // Tried again every second; said once.
+                // The transfer is retried every second, so a repeated reason is logged only once.
                 let previous_reason =
                     lock(&self.links.last_snapshot_errors).insert(node, reason.clone());
                 if previous_reason.as_ref() != Some(&reason) {

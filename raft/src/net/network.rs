@@ -36,7 +36,7 @@ use crate::{
     types::{AppendRequest, AppendResult, PeerInfo, RpcError, TypeConfig, Vote},
 };
 
-/// Makes clients for openraft. `None`: a node without a network, which has no other member either.
+/// Creates clients for openraft. Holds `None` on a node without a network, which has no other members either.
 #[derive(Clone)]
 pub(crate) struct PeerClientFactory(pub(crate) Option<Arc<PeerLinks>>);
 
@@ -48,9 +48,9 @@ pub(crate) struct RaftPeerClient {
 }
 
 enum PeerChannel {
-    /// Log entries: a connection of its own.
+    /// Log entries use a connection of their own.
     Append(Box<AppendChannel>),
-    /// Heartbeats: the control connection, never behind log entries.
+    /// Heartbeats use the control connection, so that they never queue behind log entries.
     Heartbeat,
 }
 
@@ -123,7 +123,7 @@ impl RaftPeerClient {
             return Err(unexpected_response_error());
         };
         match reply.into_result() {
-            // What a heartbeat names was acknowledged. Openraft must not hear that it is gone: see `append.rs`.
+            // A heartbeat refers to an acknowledged entry. Openraft must not learn that it is gone; see `append.rs`.
             Ok(Err(StreamAppendError::Conflict(id))) => {
                 tracing::error!(node = self.id, index = id.index, "{ROLLED_BACK_MESSAGE}");
                 Err(unreachable_error(ROLLED_BACK_MESSAGE))
@@ -164,6 +164,7 @@ impl NetStreamAppend<TypeConfig> for RaftPeerClient {
                 let client: &'s Self = self;
                 return Ok(client.heartbeat_stream(input, option));
             }
+
             let links = self.links.clone().ok_or_else(no_network_error)?;
             let PeerChannel::Append(channel) = &mut self.channel else {
                 return Err(unexpected_response_error());
@@ -172,12 +173,13 @@ impl NetStreamAppend<TypeConfig> for RaftPeerClient {
                 match links.dialer.open(self.id, ConnectionPurpose::Append).await {
                     Ok(connection) => channel.set_connection(connection),
                     Err(error) => {
-                        // openraft's back-off sits in `input`, which is not read before there is a connection.
+                        // openraft applies its backoff inside `input`, which is not read until there is a connection.
                         tokio::time::sleep(channel.next_backoff()).await;
                         return Err(unreachable_error(&error_chain(&error)));
                     }
                 }
             }
+
             let response_timeout = links.response_timeout;
             let is_blocked = Arc::new(AtomicBool::new(false));
             let blocked_flag = Arc::clone(&is_blocked);
@@ -190,15 +192,17 @@ impl NetStreamAppend<TypeConfig> for RaftPeerClient {
                 blocked_flag.store(is_stuck, Ordering::Relaxed);
                 ready(!is_stuck)
             });
-            // Only an error has openraft release the entries in flight, so that they can be purged and a snapshot is sent instead.
+
+            // Only an error makes openraft release the entries in flight, so that they can be purged and a snapshot sent instead.
             let failure = stream::iter([()]).filter_map(move |()| {
-                let failure = || {
-                    unreachable_error(
-                        "the log entries that the member needs are damaged on this node",
-                    )
-                };
-                ready(is_blocked.load(Ordering::Relaxed).then(failure).map(Err))
+                if !is_blocked.load(Ordering::Relaxed) {
+                    return ready(None);
+                }
+                ready(Some(Err(unreachable_error(
+                    "the log entries that the member needs are damaged on this node",
+                ))))
             });
+
             let responses: BoxStream<'s, _> =
                 Box::pin(AppendClientSession::new(channel, input, response_timeout).chain(failure));
             Ok(responses)
@@ -212,7 +216,7 @@ fn is_blocked_by_damage(log: &LogStore, request: &AppendRequest) -> bool {
 }
 
 impl RaftPeerClient {
-    /// One request after the other; ends with the first that is not simply accepted.
+    /// Sends the requests one at a time. The stream ends after the first one that is not accepted.
     fn heartbeat_stream<'s, S>(
         &'s self,
         input: S,

@@ -1,9 +1,8 @@
 //! Peer identity and dialing: names in certificates, addresses of members, outgoing connections.
 //!
 //! Invariants
-//! - Node N's certificate names `n<N>.<cluster id in hex>.strongroom`; the dialing side asks for exactly that name, the
-//!   accepting side reads the id from it. What a peer says about itself is only compared with it.
-//! - Every step of a connection has a time limit.
+//! - Node N's certificate names `n<N>.<cluster id in hex>.strongroom`. The dialing side requires exactly that name, and the accepting side reads the ID from it. An identity that a peer claims in a message is only compared with it.
+//! - Every step of a connection has a timeout.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -48,7 +47,7 @@ pub const ALPN: &str = "strongroom-raft/1";
 /// A framed connection after the handshake.
 pub(crate) type PeerConnection = Framed<PeerStream, FrameCodec>;
 
-/// A connection between two nodes, both of which have proved who they are.
+/// A mutually authenticated connection between two nodes.
 pub type PeerStream = TlsStream<ReadAhead<TcpStream>>;
 
 /// The DNS name in node `raft_id`'s certificate.
@@ -56,16 +55,16 @@ pub(crate) fn dns_name(cluster_id: &[u8; 16], raft_id: u64) -> String {
     format!("n{raft_id}.{}.strongroom", cluster_id_hex(cluster_id))
 }
 
-/// Reads what [`dns_name`] gave.
+/// The inverse of [`dns_name`].
 fn parse_dns_name(name: &str) -> Option<([u8; 16], u64)> {
     let (id, rest) = name.strip_prefix('n')?.split_once('.')?;
     let cluster = cluster_id_from_hex(rest.strip_suffix(".strongroom")?)?;
     let id: u64 = id.parse().ok()?;
-    // Only the one spelling that a certificate has.
+    // Accept only the canonical spelling.
     (dns_name(&cluster, id) == name).then_some((cluster, id))
 }
 
-/// Cluster and Raft id that a certificate (already verified by TLS) stands for.
+/// The cluster ID and Raft ID in a certificate that TLS has already verified.
 pub(crate) fn certificate_identity(certificate: &CertificateDer<'_>) -> Option<([u8; 16], u64)> {
     let (_, parsed) = x509_parser::certificate::X509Certificate::from_der(certificate).ok()?;
     let names = parsed.subject_alternative_name().ok()??;
@@ -76,15 +75,15 @@ pub(crate) fn certificate_identity(certificate: &CertificateDer<'_>) -> Option<(
         parse_dns_name(name)
     });
     let identity = identities.next()?;
-    // A certificate that stands for two nodes stands for none.
+    // A certificate that names more than one node is rejected.
     identities.next().is_none().then_some(identity)
 }
 
-/// How members are reached, from the newest membership this node knows.
+/// The members' addresses, from the newest membership that this node knows.
 #[derive(Default)]
 pub(crate) struct PeerDirectory {
     members: ArcSwap<BTreeMap<u64, PeerInfo>>,
-    /// Members that openraft already dials although the membership above does not have them yet.
+    /// Members that openraft already dials although `members` does not have them yet.
     pending_members: Mutex<BTreeMap<u64, PeerInfo>>,
 }
 
@@ -119,29 +118,29 @@ impl PeerDirectory {
     }
 }
 
-/// That leaders have said that this node was removed.
+/// Reports from leaders that this node was removed from the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RemovalNotices {
-    /// When it was said first.
+    /// Time of the first report.
     pub(crate) first_at: Instant,
-    /// When it was said last.
+    /// Time of the latest report.
     pub(crate) last_at: Instant,
-    /// In whose words.
+    /// The message of the first report.
     pub(crate) reason: String,
 }
 
-/// What became of a bare TCP connection to a member.
+/// The result of a plain TCP connection attempt to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TcpProbeResult {
-    /// The machine is there, and no process listens.
+    /// The host is up, but no process listens on the port.
     Refused,
-    /// Something listens, or did a moment ago.
+    /// A process listens, or did a moment ago.
     Listening,
-    /// Nothing is known.
+    /// The probe was inconclusive.
     Unknown,
 }
 
-/// Makes connections to members.
+/// Opens connections to members.
 pub(crate) struct Dialer {
     identity: RaftIdentity,
     tcp: Tcp,
@@ -149,12 +148,12 @@ pub(crate) struct Dialer {
     /// The caller's configuration; the ALPN name is set per connection.
     client_tls: Arc<rustls::ClientConfig>,
     by_alpn: Mutex<HashMap<&'static str, TlsConnector>>,
-    /// For each step: connecting, TLS, hello.
+    /// Timeout of each step: TCP connect, TLS handshake, hello.
     step_timeout: Duration,
     removal_notices: Mutex<Option<RemovalNotices>>,
-    /// Tells this node's epoch; `None` before Raft runs.
+    /// The source of this node's epoch; `None` before Raft runs.
     log: Option<LogStore>,
-    /// In whose words the cluster was recovered without this node.
+    /// See [`Dialer::superseded_reason`].
     superseded_reason: OnceLock<String>,
 }
 
@@ -178,7 +177,7 @@ impl Dialer {
         }
     }
 
-    /// For a node that runs Raft on `log`.
+    /// Sets the log of a node that runs Raft.
     pub(crate) fn with_log(mut self, log: LogStore) -> Self {
         self.log = Some(log);
         self
@@ -188,12 +187,12 @@ impl Dialer {
         self.log.as_ref()
     }
 
-    /// In whose words the cluster was recovered without this node, if a member of the recovered cluster has said so.
+    /// The message with which a member of the recovered cluster reported that the recovery excluded this node, if one did.
     pub(crate) fn superseded_reason(&self) -> Option<&String> {
         self.superseded_reason.get()
     }
 
-    /// What has been said about a removal of this node since a leader was last heard, at `heard`.
+    /// The reports of this node's removal. They are discarded if a leader was in contact after the first one.
     pub(crate) fn removal_notices(&self, last_leader_contact: Instant) -> Option<RemovalNotices> {
         let mut removals = lock(&self.removal_notices);
         if removals
@@ -226,7 +225,7 @@ impl Dialer {
         connector.clone()
     }
 
-    /// Whether anything listens at member `id`'s address; refused only if every address behind its name refuses.
+    /// Checks whether a process listens at member `id`'s address. `Refused` only if every address that its name resolves to refuses.
     pub(crate) async fn probe(&self, id: u64, probe_timeout: Duration) -> TcpProbeResult {
         let Some(addr) = self.directory.address(id) else {
             return TcpProbeResult::Unknown;
@@ -234,6 +233,7 @@ impl Dialer {
         let Ok(Ok(addresses)) = timeout(probe_timeout, tokio::net::lookup_host(addr)).await else {
             return TcpProbeResult::Unknown;
         };
+
         let mut outcome = TcpProbeResult::Unknown;
         for address in addresses {
             match timeout(probe_timeout, self.tcp.connect(address)).await {
@@ -250,16 +250,20 @@ impl Dialer {
         outcome
     }
 
-    /// Connects to member `id` and proves both sides' identity by TLS.
+    /// Connects to member `id` with mutual TLS.
     pub(crate) async fn connect(
         &self,
         id: u64,
         alpn: &'static str,
     ) -> Result<PeerStream, DialError> {
-        // Until then the directory holds the members from before a recovery.
-        let is_current = !self.log.as_ref().is_some_and(LogStore::awaits_epoch);
-        let addr = self.directory.address(id).filter(|_| is_current);
-        let addr = addr.ok_or(DialError::UnknownMember(id))?;
+        // While the log awaits its epoch, the directory holds the members from before the recovery.
+        if self.log.as_ref().is_some_and(LogStore::awaits_epoch) {
+            return Err(DialError::UnknownMember(id));
+        }
+        let addr = self
+            .directory
+            .address(id)
+            .ok_or(DialError::UnknownMember(id))?;
         let connect_error = |source| DialError::Connect {
             id,
             addr: addr.clone(),
@@ -267,11 +271,13 @@ impl Dialer {
         };
         let name = ServerName::try_from(dns_name(&self.identity.cluster_id, id))
             .map_err(|error| connect_error(io::Error::other(error)))?;
+
         let tcp = timeout(self.step_timeout, self.tcp.connect(&addr))
             .await
             .map_err(|_| DialError::TimedOut(id))?
             .map_err(connect_error)?;
         tcp.set_nodelay(true).map_err(connect_error)?;
+
         let tcp = ReadAhead::new(tcp);
         let tls = timeout(self.step_timeout, self.connector(alpn).connect(name, tcp))
             .await
@@ -302,7 +308,8 @@ impl Dialer {
         if welcome.refused.is_empty() {
             return Ok(connection);
         }
-        // What a former member says about removal does not count.
+
+        // A removal notice counts only from this node's epoch or a superseding one, not from a former member.
         match welcome.epoch.map_or(epoch, Epoch) {
             peer_epoch if welcome.removed && peer_epoch == epoch => {
                 self.record_removal(&welcome.refused)
@@ -313,13 +320,14 @@ impl Dialer {
             }
             _ => {}
         }
+
         Err(DialError::Refused {
             id,
             reason: welcome.refused,
         })
     }
 
-    /// Connects to member `id` and exchanges the first messages.
+    /// Connects to member `id`, sends `hello` and reads the reply.
     pub(super) async fn handshake(
         &self,
         id: u64,
@@ -350,7 +358,7 @@ async fn exchange_hello(connection: &mut PeerConnection, hello: &Hello) -> io::R
     HelloReply::decode(response.body).map_err(io::Error::other)
 }
 
-/// The first message of node `from` to node `to`, without a purpose.
+/// The first message from node `from` to node `to`, with no purpose set.
 pub(crate) fn new_hello(cluster_id: &[u8; 16], from: u64, to: u64) -> Hello {
     Hello {
         protocol: PROTOCOL,
@@ -361,13 +369,13 @@ pub(crate) fn new_hello(cluster_id: &[u8; 16], from: u64, to: u64) -> Hello {
     }
 }
 
-/// Sends one frame and waits until it is on its way.
+/// Sends one frame and flushes the connection.
 pub(crate) async fn send(connection: &mut PeerConnection, frame: Frame) -> io::Result<()> {
     feed(connection, frame).await?;
     flush(connection).await
 }
 
-/// Puts one frame into the buffer, so that several go out together; see [`flush`].
+/// Buffers one frame, so that several are written together; see [`flush`].
 pub(crate) async fn feed(
     connection: &mut (impl Sink<Frame, Error = io::Error> + Unpin),
     frame: Frame,
@@ -376,14 +384,14 @@ pub(crate) async fn feed(
     Pin::new(&mut *connection).start_send(frame)
 }
 
-/// Waits until everything in the buffer is on its way.
+/// Writes all buffered frames.
 pub(crate) async fn flush(
     connection: &mut (impl Sink<Frame, Error = io::Error> + Unpin),
 ) -> io::Result<()> {
     poll_fn(|cx| Pin::new(&mut *connection).poll_flush(cx)).await
 }
 
-/// A frame without flags or number.
+/// A frame without flags or sequence number.
 pub(crate) fn message_frame(kind: FrameKind, body: &impl Message) -> Frame {
     Frame {
         kind,

@@ -1,7 +1,7 @@
-//! A buffer between a socket and TLS: rustls asks for 4 KiB at a time, which makes five system calls for one record.
+//! A buffer between a socket and TLS: rustls reads 4 KiB at a time, which costs five system calls for one record.
 //!
 //! Invariants
-//! - Memory is held only while there are bytes in it: a connection that waits costs nothing.
+//! - The buffer is allocated only while it holds bytes, so an idle connection uses no memory for it.
 //! - Short messages are not copied: nothing is read ahead before a read has filled the reader's buffer.
 
 use std::{
@@ -13,20 +13,20 @@ use std::{
 use bytes::{Buf as _, BufMut as _, Bytes};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
-/// Bytes read at once: two of the longest records of TLS, nearly.
+/// Bytes read at once: almost two TLS records of the maximum size.
 const READ_AHEAD_BYTES: usize = 32 << 10;
 
-/// A stream that is read in pieces of up to 32 KiB while much is coming. Writes pass through.
+/// A stream that is read in chunks of up to 32 KiB during bulk transfers. Writes pass through.
 #[derive(Debug)]
 pub struct ReadAhead<S> {
     stream: S,
     buffered: Bytes,
-    /// The last read gave as much as was asked for.
+    /// The last read filled its buffer, so more data is probably waiting.
     expects_more: bool,
 }
 
 impl<S> ReadAhead<S> {
-    /// Nothing is read yet.
+    /// Wraps `stream` without reading from it.
     pub fn new(stream: S) -> Self {
         Self {
             stream,
@@ -100,7 +100,7 @@ mod tests {
 
     use super::*;
 
-    /// What has arrived, burst by burst; there is a pause at an empty one.
+    /// A socket that delivers data in bursts; an empty burst is a pause.
     struct Socket {
         bursts: VecDeque<Bytes>,
         reads: usize,
@@ -127,24 +127,25 @@ mod tests {
         }
     }
 
-    /// Reads bursts of these lengths, `step` bytes at a time; gives how often the socket was read.
+    /// Reads bursts of these lengths, `step` bytes at a time, and returns how often the socket was read.
     fn reads(lengths: &[usize], step: usize) -> usize {
         let mut bytes = (0..251).cycle();
         let burst = |length: &usize| bytes.by_ref().take(*length).collect();
         let bursts: VecDeque<Bytes> = lengths.iter().map(burst).collect();
         let sent: Vec<u8> = bursts.iter().flatten().copied().collect();
         let mut stream = ReadAhead::new(Socket { bursts, reads: 0 });
-        let (mut got, mut room) = (Vec::new(), vec![0; step]);
+        let mut received = Vec::new();
+        let mut buffer = vec![0; step];
         loop {
-            let mut into = ReadBuf::new(&mut room);
+            let mut into = ReadBuf::new(&mut buffer);
             let context = &mut Context::from_waker(Waker::noop());
             match Pin::new(&mut stream).poll_read(context, &mut into) {
                 Poll::Pending => assert!(stream.buffered.is_empty() && into.filled().is_empty()),
                 Poll::Ready(_) if into.filled().is_empty() => break,
-                Poll::Ready(_) => got.extend_from_slice(into.filled()),
+                Poll::Ready(_) => received.extend_from_slice(into.filled()),
             }
         }
-        assert!(got == sent);
+        assert!(received == sent);
         stream.stream.reads
     }
 

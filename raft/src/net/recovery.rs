@@ -3,7 +3,7 @@
 //! An inquiry is a [`Hello`] with `inquiry` set and no purpose. It is always refused, and the refusal carries a [`PeerRecoveryReport`]. Version
 //! 0.1.0 refuses it without one.
 //!
-//! Invariant: nothing is read from a peer before TLS has proved which node of this cluster it is.
+//! Invariant: nothing is read from a peer before TLS has authenticated it as a node of this cluster.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -34,10 +34,10 @@ use crate::{
     },
 };
 
-/// Why a connection for Raft's own messages is refused, and what an inquiry is refused with.
+/// The refusal that both Raft connections and inquiries get during a recovery.
 const RECOVERING_MESSAGE: &str = "this node is being recovered with raft/peers.json";
 
-/// Identifies a set of members, each as name, address and whether it votes, in any order.
+/// An order-independent digest of a set of members, each given as name, address and whether it votes.
 pub(crate) fn members_digest<'a>(
     members: impl Iterator<Item = (&'a str, &'a str, bool)>,
 ) -> Vec<u8> {
@@ -47,7 +47,7 @@ pub(crate) fn members_digest<'a>(
     Sha256::digest(lines.concat()).to_vec()
 }
 
-/// The response to an inquiry of a node that runs Raft.
+/// The response to an inquiry on a node that already runs Raft.
 pub(super) async fn running_report(
     cluster: &ClusterHandle,
     inquiry: &Hello,
@@ -64,6 +64,7 @@ pub(super) async fn running_report(
             (info.name.as_str(), info.cluster_addr.as_str(), is_voter)
         }))
     });
+
     Ok(HelloReply {
         refused: "this node is running".to_owned(),
         report: Some(PeerRecoveryReport {
@@ -79,7 +80,7 @@ pub(super) async fn running_report(
     })
 }
 
-/// One node's end of the comparison.
+/// This node's side of the exchange of recovery reports.
 pub(crate) struct RecoveryPort<'a> {
     pub(crate) identity: &'a RaftIdentity,
     pub(crate) listeners: &'a [TcpListener],
@@ -90,7 +91,7 @@ pub(crate) struct RecoveryPort<'a> {
 }
 
 impl RecoveryPort<'_> {
-    /// The report of node `id` at `address`, or why there is none.
+    /// Fetches the report of node `id` at `address`. The error is for the operator.
     pub(crate) async fn fetch_report(
         &self,
         id: u64,
@@ -103,8 +104,10 @@ impl RecoveryPort<'_> {
             ..PeerInfo::default()
         };
         directory.replace(BTreeMap::from([(id, info)]));
-        let (identity, tls) = (self.identity, Arc::clone(self.client_tls));
+        let identity = self.identity;
+        let tls = Arc::clone(self.client_tls);
         let dialer = Dialer::new(identity.clone(), directory, tls, self.step_timeout);
+
         let inquiry = Hello {
             inquiry: true,
             committed: own_report.committed,
@@ -116,7 +119,7 @@ impl RecoveryPort<'_> {
         welcome.report.ok_or_else(|| unsupported.to_owned())
     }
 
-    /// Responds to inquiries with `report`, until a running node of an epoch that `is_wanted` connects. Returns its Raft id and epoch.
+    /// Responds to inquiries with `report` until a running node connects whose epoch satisfies `accepts_epoch`. Returns that node's Raft ID and epoch.
     pub(crate) async fn serve(
         &self,
         report: &PeerRecoveryReport,
@@ -125,6 +128,7 @@ impl RecoveryPort<'_> {
         if self.listeners.is_empty() {
             return std::future::pending().await;
         }
+
         let handshakes = Arc::<HandshakeLimiter>::default();
         let mut connections = FuturesUnordered::new();
         loop {
@@ -146,13 +150,15 @@ impl RecoveryPort<'_> {
                 Some(result) = connections.next() => match result {
                     Ok(Some((from, epoch))) if accepts_epoch(epoch) => return (from, epoch),
                     Ok(_) => {}
-                    Err(error) => tracing::debug!(%error, "a connection on the cluster port closed"),
+                    Err(error) => {
+                        tracing::debug!(%error, "a connection on the cluster port closed");
+                    }
                 },
             }
         }
     }
 
-    /// Returns the Raft id and the epoch of a peer that runs Raft and takes this node for a member.
+    /// Handles one connection. Returns the peer's Raft ID and epoch if it runs Raft and considers this node a member.
     async fn respond(
         &self,
         tcp: TcpStream,
@@ -169,24 +175,27 @@ impl RecoveryPort<'_> {
             if cluster != Some(self.identity.cluster_id) {
                 return Err(io::Error::other(PeerError::ForeignCertificate));
             }
+
             let mut connection = Framed::new(tls.into(), FrameCodec);
             let first = connection.next().await.transpose()?;
-            let first = first.filter(|first| first.kind == FrameKind::Hello);
-            let first =
-                first.ok_or_else(|| io::Error::other(PeerError::UnexpectedMessage("a hello")))?;
-            let hello = Hello::decode(first.body).map_err(io::Error::other)?;
+            let Some(frame) = first.filter(|frame| frame.kind == FrameKind::Hello) else {
+                return Err(io::Error::other(PeerError::UnexpectedMessage("a hello")));
+            };
+            let hello = Hello::decode(frame.body).map_err(io::Error::other)?;
+
             let welcome = HelloReply {
                 refused: RECOVERING_MESSAGE.to_owned(),
                 report: hello.inquiry.then(|| report.clone()),
                 ..HelloReply::default()
             };
             send(&mut connection, message_frame(FrameKind::Welcome, &welcome)).await?;
-            let is_for_member = !hello.inquiry && hello.to == self.identity.raft_id;
-            Ok(hello
-                .epoch
-                .filter(|_| is_for_member)
-                .map(|epoch| (hello.from, Epoch(epoch))))
+
+            if hello.inquiry || hello.to != self.identity.raft_id {
+                return Ok(None);
+            }
+            Ok(hello.epoch.map(|epoch| (hello.from, Epoch(epoch))))
         };
+
         let exchange = Box::pin(exchange);
         permit
             .run(async { timeout(self.step_timeout, exchange).await? })

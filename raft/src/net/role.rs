@@ -1,4 +1,4 @@
-//! A node's role, and Raft's time-outs.
+//! A node's role, and Raft's timeouts.
 
 use std::time::Duration;
 
@@ -6,20 +6,18 @@ use tokio::sync::watch;
 
 use crate::types::error::DialError;
 
-/// What part this node plays; changes are announced by [`crate::Raft::watch`].
+/// This node's role in the cluster; [`crate::Raft::watch`] reports changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftRole {
     /// Current term.
     pub term: u64,
-    /// The leader's Raft id, if known.
+    /// The leader's Raft ID, if known.
     pub leader: Option<u64>,
-    /// This node leads, has applied the first entry of its own term, so that its state holds every earlier write, and its
-    /// quorum answers.
+    /// This node is the leader, its quorum responds, and it has applied the first entry of its own term, so its state holds every earlier write.
     pub is_ready_leader: bool,
 }
 
-/// What comes of `dialing`, unless `leader` leads no more as far as `role` says: one that has vanished may never answer, and
-/// its successor does at once.
+/// Awaits `dialing`, but fails as soon as `role` shows that `leader` is no longer the leader. A leader that has vanished may never respond, while its successor responds at once.
 pub(crate) async fn dial_leader<T>(
     mut role: watch::Receiver<RaftRole>,
     leader: u64,
@@ -28,12 +26,14 @@ pub(crate) async fn dial_leader<T>(
     tokio::select! {
         biased;
         dialed = dialing => dialed,
-        // An error means that this node stops.
-        _ = role.wait_for(|role| role.leader != Some(leader)) => Err(DialError::LeadsNoMore(leader)),
+        // An error means that this node is stopping.
+        _ = role.wait_for(|role| role.leader != Some(leader)) => {
+            Err(DialError::LeadsNoMore(leader))
+        }
     }
 }
 
-/// Every time-out, from one multiplier.
+/// Raft's timeouts, all derived from one multiplier.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RaftTimeouts {
     pub(crate) heartbeat: Duration,
@@ -50,7 +50,7 @@ impl RaftTimeouts {
         }
     }
 
-    /// For each step of connecting.
+    /// Timeout of each step of establishing a connection.
     pub(crate) fn connect_step_timeout(&self) -> Duration {
         self.election_max * 3
     }

@@ -1,15 +1,11 @@
 //! The accepting side of the cluster port.
 //!
-//! In: TCP connections. Out: Raft messages handed to openraft, answers; whole streams of other protocols handed to
-//! their owner by ALPN name.
+//! In: TCP connections. Out: Raft messages passed to openraft, and their responses; connections of other protocols passed to their handler by ALPN name.
 //!
 //! Invariants
-//! - Nothing is read from a peer before TLS has proved which node of this cluster it is. Guests (`guest.rs`) never reach Raft.
-//! - Handshakes, connections and calls in flight are bounded, each step has a time limit. An unauthenticated client takes
-//!   nothing that a node of the cluster needs (`handshakes.rs`).
-//! - Raft's own messages are taken from every node of the cluster, even one this node does not know *yet*: a node that
-//!   is behind must not refuse a leader that was elected without it. Only a leader with a fresh quorum knows the
-//!   membership for certain, and it refuses non-members; streams of other protocols are for known members only.
+//! - Nothing is read from a peer before TLS has authenticated it as a node of this cluster. Guests (`guest.rs`) never reach Raft.
+//! - Handshakes, connections and calls in flight are bounded, and each step has a timeout. An unauthenticated client cannot exhaust a resource that a node of the cluster needs (`handshakes.rs`).
+//! - Raft's own messages are accepted from every node of the cluster, even one that this node does not know *yet*: a node that is behind must not refuse a leader that was elected without it. Only a leader with a fresh quorum knows the membership for certain, and it refuses non-members. Streams of other protocols are accepted from known members only.
 //! - Members from before a recovery are refused by every node (`fence.rs`).
 
 use std::{
@@ -56,18 +52,18 @@ use crate::{
     types::{AppendRequest, AppendResult, TypeConfig, epoch::Epoch},
 };
 
-/// Connections of nodes that have proved themselves.
+/// Maximum number of authenticated connections.
 const MAX_CONNECTIONS: usize = 512;
-/// Append requests taken from one connection and not answered yet.
+/// Maximum number of append requests in flight on one connection.
 const MAX_APPENDS: usize = 64;
-/// Before a leader is told that there is no room for its entries.
+/// Delay before an append is rejected because the disk is full.
 const DISK_FULL_DELAY: Duration = Duration::from_millis(500);
-/// Calls of one connection in flight.
+/// Maximum number of calls in flight on one connection.
 const MAX_CALLS: usize = 256;
 
-/// A connection of another protocol than Raft's, from a member.
+/// A connection from a member for a protocol other than Raft's.
 pub struct IncomingStream {
-    /// The member's Raft id, proved by its certificate.
+    /// The member's Raft ID, from its certificate.
     pub from: u64,
     /// The connection, after the TLS handshake.
     pub stream: PeerStream,
@@ -79,22 +75,22 @@ impl std::fmt::Debug for IncomingStream {
     }
 }
 
-/// What the cluster port needs of the node behind it.
+/// The cluster port's interface to the rest of the node.
 pub(crate) trait ClusterPortHandler: Send + Sync + 'static {
-    /// Whether the disk has room for log entries.
+    /// Whether the disk has space for log entries.
     fn accepts_entries(&self) -> bool;
 
     /// Whether the node is about to shut down.
     fn is_stopping(&self) -> bool;
 
-    /// A connection from member `from` has ended.
+    /// Called when a connection from member `from` has closed.
     fn connection_ended(&self, from: u64);
 
-    /// Answers a call that is not one of Raft's own.
+    /// Handles a call that is not one of Raft's own.
     fn handle_call(&self, call: PeerCall, from: u64) -> impl Future<Output = PeerReply> + Send;
 }
 
-/// Everything the accepting side needs.
+/// Accepts and serves connections on the cluster port.
 pub(crate) struct ClusterPortServer<H> {
     pub(crate) identity: RaftIdentity,
     pub(crate) cluster: ClusterHandle,
@@ -103,18 +99,18 @@ pub(crate) struct ClusterPortServer<H> {
     pub(crate) tls: Arc<rustls::ServerConfig>,
     pub(crate) guests: SharedGuestProtocol,
     pub(crate) stream_handlers: HashMap<&'static str, mpsc::Sender<IncomingStream>>,
-    /// For each step of a handshake, and for an answer to be taken.
+    /// Timeout of each step of a handshake, and of sending a response.
     pub(crate) step_timeout: Duration,
     pub(crate) tasks: TaskSupervisor,
-    /// The connection that each peer uses now, by purpose.
+    /// Cancels the current connection of each peer, by Raft ID and purpose.
     pub(crate) current_connections: Mutex<HashMap<(u64, u32), CancellationToken>>,
     pub(crate) snapshot_receiver: SnapshotReceiver,
-    /// Refusals that were logged: when, and in which words.
+    /// The time and reason of the last logged rejection of each node.
     pub(crate) logged_rejections: Mutex<HashMap<u64, (Instant, String)>>,
 }
 
 impl<H: ClusterPortHandler> ClusterPortServer<H> {
-    /// Accepts on every listener until closing.
+    /// Spawns a task for each listener that accepts connections until the node shuts down.
     pub(crate) fn spawn(self, listeners: Vec<TcpListener>) {
         let server = Arc::new(self);
         let handshakes = Arc::<HandshakeLimiter>::default();
@@ -138,7 +134,8 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         loop {
             match listener.accept().await {
                 Ok((tcp, from)) => {
-                    let (server, connections) = (Arc::clone(&self), Arc::clone(&connections));
+                    let server = Arc::clone(&self);
+                    let connections = Arc::clone(&connections);
                     let permit = handshakes.acquire(from.ip());
                     self.tasks.spawn_connection(async move {
                         if let Err(error) =
@@ -164,7 +161,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
     ) -> io::Result<()> {
         tcp.set_nodelay(true)?;
         let handshake = async {
-            // A peer speaks at once.
+            // A real peer sends its TLS hello at once, so a silent client gets a shorter timeout.
             timeout(self.step_timeout / 3, tcp.peek(&mut [0])).await??;
             timeout(
                 self.step_timeout,
@@ -175,6 +172,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         let Some(tls) = permit.run(handshake).await? else {
             return Ok(());
         };
+
         let (_, session) = tls.get_ref();
         let peer_identity = session
             .peer_certificates()
@@ -187,20 +185,23 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         let Ok(_connection) = connections.try_acquire() else {
             return Err(io::Error::other(PeerError::Overloaded));
         };
+
         let alpn = session.alpn_protocol().unwrap_or_default().to_vec();
         if alpn != ALPN.as_bytes() {
             return self.dispatch_stream(from, &alpn, tls.into()).await;
         }
+
         let mut connection = Framed::new(tls.into(), FrameCodec);
         let accepted_purpose =
             timeout(self.step_timeout, self.read_hello(&mut connection, from)).await??;
         let Some(purpose) = accepted_purpose else {
             return Ok(());
         };
-        // Before the welcome: after it the peer may connect again, and this connection must not end that newer one.
+
+        // This must precede the welcome: after it the peer may reconnect, and this connection must not cancel that newer one.
         let replaced = self.replace_connection(from, purpose);
         let serving = async {
-            // In here, so that a failure is reported: the former connection no longer reports its end.
+            // Inside `serving`, so that a failure reaches `connection_ended`: the replaced connection no longer reports its own end.
             timeout(self.step_timeout, self.send_welcome(&mut connection, from)).await??;
             match purpose {
                 ConnectionPurpose::Append => self.serve_append(connection).await,
@@ -220,8 +221,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         result
     }
 
-    /// Ends the peer's former connection for the same purpose: a peer uses one at a time, so the former one is dead, and
-    /// may never say so if the network swallowed its end.
+    /// Cancels the peer's previous connection for the same purpose. A peer uses one at a time, so the previous one is dead, although this node may never notice if the network lost its close.
     fn replace_connection(&self, from: u64, purpose: ConnectionPurpose) -> CancellationToken {
         let token = CancellationToken::new();
         let previous =
@@ -255,7 +255,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         .map_err(|_| io::Error::other(PeerError::NoHandler(alpn.escape_ascii().to_string())))
     }
 
-    /// Checks the hello; `None`: refused, and the peer has been told why.
+    /// Reads and checks the hello. Returns `None` if the connection was refused and the peer has been told why.
     async fn read_hello(
         &self,
         connection: &mut PeerConnection,
@@ -269,22 +269,28 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
             return Err(io::Error::other(PeerError::UnexpectedMessage("a hello")));
         }
         let hello = Hello::decode(hello.body).map_err(io::Error::other)?;
+
         if hello.inquiry {
             let report = running_report(&self.cluster, &hello).await?;
             send(connection, message_frame(FrameKind::Welcome, &report)).await?;
             return Ok(None);
         }
-        let (refused, removed) = match self.check_epoch(&hello, from) {
-            Some(refusal) => refusal,
+
+        let Rejection { reason, is_removed } = match self.check_epoch(&hello, from) {
+            Some(rejection) => rejection,
             None => match self.validate_hello(&hello, from) {
                 Ok(purpose) => return Ok(Some(purpose)),
-                Err(reason) => (reason, self.is_known_removed(from)),
+                Err(reason) => Rejection {
+                    reason,
+                    is_removed: self.is_known_removed(from),
+                },
             },
         };
-        self.log_rejection(from, &refused);
+
+        self.log_rejection(from, &reason);
         let refusal = HelloReply {
-            refused,
-            removed,
+            refused: reason,
+            removed: is_removed,
             epoch: Some(self.cluster.log.epoch().0),
             report: None,
         };
@@ -292,8 +298,8 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         Ok(None)
     }
 
-    /// Why a node of another epoch is refused, and whether it is certainly no member.
-    fn check_epoch(&self, hello: &Hello, from: u64) -> Option<(String, bool)> {
+    /// Returns a rejection if the peer's epoch is not acceptable.
+    fn check_epoch(&self, hello: &Hello, from: u64) -> Option<Rejection> {
         let log = &self.cluster.log;
         let is_voted_for = log
             .vote()
@@ -303,10 +309,13 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
             return None;
         }
         let is_removed = !is_known && !log.awaits_epoch() && self.cluster.leader().is_some();
-        Some((fence::rejection_message(from, is_removed), is_removed))
+        Some(Rejection {
+            reason: fence::rejection_message(from, is_removed),
+            is_removed,
+        })
     }
 
-    /// Whether `from` is in this node's membership, unless that is from before a recovery.
+    /// Whether `from` is in this node's membership. A membership from before a recovery does not count.
     fn is_member(&self, from: u64) -> bool {
         self.directory.contains(from) && !self.cluster.log.awaits_epoch()
     }
@@ -322,12 +331,12 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         Ok(())
     }
 
-    /// Whether `from` is no member, and this node leads with a fresh quorum, so that it knows.
+    /// Whether `from` is certainly not a member. Only a leader with a fresh quorum can know that.
     fn is_known_removed(&self, from: u64) -> bool {
         !self.directory.contains(from) && self.cluster.is_leading_with_quorum()
     }
 
-    /// A node that was removed asks again and again: once an hour is enough.
+    /// Logs a rejection at most once an hour for each node and reason, since a removed node keeps reconnecting.
     fn log_rejection(&self, from: u64, reason: &str) {
         const HOUR: Duration = Duration::from_secs(3600);
         let now = Instant::now();
@@ -335,7 +344,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         rejections.retain(|_, (logged_at, _)| now.duration_since(*logged_at) < HOUR);
         let already_logged = rejections
             .get(&from)
-            .is_some_and(|(_, already_logged)| already_logged == reason);
+            .is_some_and(|(_, logged_reason)| logged_reason == reason);
         if !already_logged && rejections.len() < MAX_CONNECTIONS {
             rejections.insert(from, (now, reason.to_owned()));
             tracing::warn!(node = from, "rejected a connection: {reason}");
@@ -359,6 +368,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         if hello.to != identity.raft_id {
             return Err(format!("this is node {}", identity.raft_id));
         }
+
         if self.is_known_removed(from) {
             return Err(format!(
                 "node {from} is not a member of the cluster: it was removed or replaced, and must \
@@ -385,7 +395,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                         return Ok(());
                     };
                     if !self.handler.accepts_entries() {
-                        // Not at once: the leader would only ask again.
+                        // Delayed, since the leader would retry immediately.
                         tokio::time::sleep(DISK_FULL_DELAY).await;
                         return Err(io::Error::other(PeerError::DiskFull));
                     }
@@ -423,7 +433,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                     if frame.kind != FrameKind::Call {
                         return Err(io::Error::other(PeerError::UnexpectedMessage("a call")));
                     }
-                    // It learns of it when it connects again.
+                    // The peer learns of its removal when it reconnects.
                     if self.is_known_removed(from) {
                         return Err(io::Error::other(PeerError::NotMember));
                     }
@@ -431,7 +441,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                     in_flight.push(async move { (frame.seq, self.handle_call(message.call, from).await) });
                 }
                 Some((seq, reply)) = in_flight.next() => {
-                    // What is ready too goes out in the same write.
+                    // Other responses that are ready go out in the same write.
                     let sending = async {
                         let mut next = Some((seq, reply));
                         while let Some((seq, reply)) = next {
@@ -487,17 +497,19 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         if !is_contiguous(&request) {
             return Err("the log entries are not contiguous".to_owned());
         }
+
         self.cluster.record_contact_from(request.vote.leader_id);
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let response = self.cluster.raft_core.append_entries(request).await;
         let response = response.map_err(|error| error.to_string())?;
+
         let result: AppendResult = match response {
             AppendEntriesResponse::Success => Ok(last),
             AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
             AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
             AppendEntriesResponse::Conflict => match prev {
-                // A heartbeat names what this node has acknowledged to this very leader.
+                // A heartbeat refers to an entry that this node has acknowledged to the same leader, so that entry was lost.
                 Some(prev) => {
                     self.cluster.log.mark_rolled_back(prev.index);
                     Err(StreamAppendError::Conflict(prev))
@@ -509,6 +521,13 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         };
         Ok(PeerReply::Append((&result).into()))
     }
+}
+
+/// Why a peer's hello is refused.
+struct Rejection {
+    reason: String,
+    /// The peer is certainly not a member.
+    is_removed: bool,
 }
 
 fn reply_frame(seq: u64, reply: PeerReply) -> Frame {
@@ -524,11 +543,11 @@ fn reply_frame(seq: u64, reply: PeerReply) -> Frame {
 type AppendResultStream =
     Pin<Box<dyn Stream<Item = Result<AppendResult, openraft::errors::Fatal<TypeConfig>>> + Send>>;
 
-/// One session on an append connection: requests handed to openraft, answers awaited in order.
+/// One session on an append connection: passes requests to openraft, and awaits the responses in order.
 struct AppendServerSession {
     requests: mpsc::Sender<AppendRequest>,
     results: AppendResultStream,
-    /// Numbers of the requests in flight.
+    /// Sequence numbers of the requests in flight.
     in_flight: VecDeque<u64>,
 }
 
@@ -568,11 +587,12 @@ fn submit_append(
             "contiguous entries",
         )));
     }
+
     cluster.record_contact_from(request.vote.leader_id);
     if frame.flags & FLAG_SESSION_START != 0 {
         *session = Some(AppendServerSession::new(&cluster.raft_core));
     }
-    // No session: requests that were on their way when the last one ended; the dialing side knows.
+    // Without a session, the request was in flight when the last session ended, and the dialing side expects no response.
     if let Some(session) = session {
         session.in_flight.push_back(frame.seq);
         session

@@ -1,8 +1,8 @@
 //! Messages between nodes.
 //!
 //! Invariants
-//! - A message that lacks what it needs is an error that ends the connection.
-//! - [`PROTOCOL`] is what a `Hello` offers; what is added within one number must be safe to ignore.
+//! - A message that lacks a required field is an error that closes the connection.
+//! - A `Hello` offers [`PROTOCOL`]. Anything that is added within one protocol version must be safe to ignore.
 
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, TransferLeaderError, TransferLeaderRequest,
@@ -18,7 +18,7 @@ use crate::types::{
     },
 };
 
-/// Version of the messages behind ALPN `strongroom-raft/1`.
+/// Version of the messages under ALPN `strongroom-raft/1`.
 pub(crate) const PROTOCOL: u32 = 1;
 
 /// The failure with which every version responds to a call that it does not know.
@@ -33,7 +33,7 @@ pub(crate) enum ConnectionPurpose {
     Control,
     /// One snapshot.
     Snapshot,
-    /// Commands for the leader to propose: many and as large as an entry may be.
+    /// Commands forwarded to the leader: numerous, and up to the maximum entry size.
     Propose,
     /// One snapshot in the other direction, for a damaged node.
     Repair,
@@ -62,6 +62,7 @@ impl ConnectionPurpose {
     }
 }
 
+/// The first message of the dialing side.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Hello {
     #[prost(uint32, tag = "1")]
@@ -77,7 +78,7 @@ pub(crate) struct Hello {
     /// The [`Epoch`](crate::types::epoch::Epoch) of the sender's vote. Absent in an inquiry, and from version 0.1.0.
     #[prost(uint64, optional, tag = "6")]
     pub(crate) epoch: Option<u64>,
-    /// The sender has a `peers.json`, and only asks for a [`PeerRecoveryReport`].
+    /// The sender has a `peers.json`, and only requests a [`PeerRecoveryReport`].
     #[prost(bool, tag = "7")]
     pub(crate) inquiry: bool,
     /// In an inquiry: the sender's last committed entry.
@@ -85,13 +86,13 @@ pub(crate) struct Hello {
     pub(crate) committed: Option<LogIdProto>,
 }
 
-/// Answer to a [`Hello`].
+/// Response to a [`Hello`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct HelloReply {
-    /// Empty: accepted. Otherwise why not, for people to read.
+    /// A human-readable reason for refusing the connection; empty if it is accepted.
     #[prost(string, tag = "1")]
     pub(crate) refused: String,
-    /// Refused because the cluster has removed the node, says a leader whose quorum answers.
+    /// The refused node is certainly not a member: it was removed, according to a leader with a quorum, or left out of a recovery.
     #[prost(bool, tag = "2")]
     pub(crate) removed: bool,
     /// In a refusal: the [`Epoch`](crate::types::epoch::Epoch) of the refusing node's vote. Absent from version 0.1.0.
@@ -102,16 +103,16 @@ pub(crate) struct HelloReply {
     pub(crate) report: Option<PeerRecoveryReport>,
 }
 
-/// What a node tells one that has a `peers.json`.
+/// A node's report to a peer that has a `peers.json`.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct PeerRecoveryReport {
-    /// Digest of the members in its own file or, if it is running, in its membership.
+    /// Digest of the members in the node's own file or, if it is running, in its membership.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) members: Vec<u8>,
-    /// The [`Epoch`](crate::types::epoch::Epoch) of its vote.
+    /// The [`Epoch`](crate::types::epoch::Epoch) of the node's vote.
     #[prost(uint64, tag = "2")]
     pub(crate) epoch: u64,
-    /// It runs Raft, so its log may change.
+    /// The node runs Raft, so its log may change.
     #[prost(bool, tag = "3")]
     pub(crate) is_running: bool,
     #[prost(bool, tag = "4")]
@@ -120,10 +121,10 @@ pub(crate) struct PeerRecoveryReport {
     pub(crate) last: Option<LogIdProto>,
     #[prost(message, optional, tag = "6")]
     pub(crate) committed: Option<LogIdProto>,
-    /// Its state waits for a repair.
+    /// The node's state awaits a repair.
     #[prost(bool, tag = "7")]
     pub(crate) is_damaged: bool,
-    /// It is running, and its log lacks [`Hello::committed`].
+    /// The node is running, and its log lacks [`Hello::committed`].
     #[prost(bool, tag = "8")]
     pub(crate) lacks_committed: bool,
 }
@@ -165,7 +166,7 @@ impl TryFrom<AppendCall> for AppendRequest {
     }
 }
 
-/// The message form of a request that must stay whole for the answer: the first entry has to follow `prev`.
+/// Whether the entries have consecutive indexes, starting directly after `prev_log_id`.
 pub(crate) fn is_contiguous(request: &AppendRequest) -> bool {
     let mut next_index = request
         .prev_log_id
@@ -185,17 +186,17 @@ pub(crate) struct AppendReply {
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 enum AppendOutcome {
-    /// Everything up to here is durable.
+    /// All entries up to this one are durable.
     #[prost(message, tag = "1")]
     Matched(LogIdProto),
-    /// Nothing was there to store, and there is no previous entry.
+    /// The request had no entries and no previous entry.
     #[prost(bool, tag = "2")]
     MatchedNothing(bool),
     #[prost(message, tag = "3")]
     Conflict(LogIdProto),
     #[prost(message, tag = "4")]
     HigherVote(VoteProto),
-    /// The node cannot answer; the connection ends.
+    /// The node cannot process the request; the connection is closed.
     #[prost(string, tag = "5")]
     Failed(String),
 }
@@ -207,7 +208,7 @@ impl AppendReply {
         }
     }
 
-    /// `Err`: the other side's reason for not answering.
+    /// `Err` is the peer's reason for not processing the request.
     pub(crate) fn into_result(self) -> Result<AppendResult, String> {
         match self.outcome {
             Some(AppendOutcome::Matched(id)) => Ok(Ok(Some(id.into()))),
@@ -252,26 +253,25 @@ pub(crate) enum PeerCall {
     PreVote(VoteCall),
     #[prost(message, tag = "4")]
     Transfer(TransferCall),
-    /// Asks the leader for an index to wait for before a linearizable read. With the vote of the node that asks; an empty one if it
-    /// has none.
+    /// Requests the index to wait for before a linearizable read. Carries the caller's vote, or an empty one if it has none.
     #[prost(message, tag = "5")]
     ReadIndex(VoteProto),
-    /// Tells the leader how this node is reached now.
+    /// Sends the caller's current addresses and version to the leader.
     #[prost(message, tag = "6")]
     Announce(PeerProto),
-    /// Asks the leader to remove the node that calls.
+    /// Asks the leader to remove the caller from the cluster.
     #[prost(bool, tag = "7")]
     Leave(bool),
-    /// An operator wants the node that is called to lead, although newer ones could.
+    /// An operator chose the called node as the leader, although nodes of a newer version exist.
     #[prost(bool, tag = "8")]
     Chosen(bool),
-    /// Asks for the node's vote.
+    /// Queries the vote that the node has currently saved. This is not an election request.
     #[prost(bool, tag = "9")]
     Standing(bool),
-    /// Asks how fit the node is.
+    /// Queries the node's health.
     #[prost(bool, tag = "10")]
     Health(bool),
-    /// Has the leader propose a command.
+    /// Forwards a command for the leader to propose.
     #[prost(message, tag = "11")]
     Propose(ProposeCall),
     #[prost(message, tag = "12")]
@@ -280,7 +280,7 @@ pub(crate) enum PeerCall {
     PollCheck(PollCheckCall),
 }
 
-/// Answer on a control connection.
+/// Response on a control connection.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct PeerReplyMessage {
     #[prost(oneof = "PeerReply", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
@@ -299,16 +299,16 @@ pub(crate) enum PeerReply {
     ReadIndex(u64),
     #[prost(bool, tag = "5")]
     Announced(bool),
-    /// The call needs the leader, and this node does not lead or has no quorum now. Nothing was done.
+    /// The call needs the leader, and this node is not the leader or has no quorum. The call had no effect.
     #[prost(bool, tag = "6")]
     NotLeader(bool),
-    /// The call was not carried out; why, for people to read.
+    /// The call was not executed; a human-readable reason.
     #[prost(string, tag = "7")]
     Failed(String),
-    /// Done, or noted.
+    /// The call succeeded and has no result.
     #[prost(bool, tag = "8")]
     Done(bool),
-    /// The node's vote.
+    /// The node's current vote.
     #[prost(message, tag = "9")]
     Standing(VoteProto),
     #[prost(message, tag = "10")]
@@ -319,15 +319,16 @@ pub(crate) enum PeerReply {
     Check(CheckReply),
 }
 
-/// How fit a node says it is.
+/// A node's report of its own health.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct HealthReply {
+    /// The node's level of free disk space; see `FreeSpace`.
     #[prost(uint32, tag = "1")]
     pub(crate) room: u32,
-    /// Microseconds; 0: not known.
+    /// Median duration of a log sync in microseconds; 0 if unknown.
     #[prost(uint64, tag = "2")]
     pub(crate) sync_us: u64,
-    /// Microseconds; 0: none runs.
+    /// Age of the log sync in flight in microseconds; 0 if there is none.
     #[prost(uint64, tag = "3")]
     pub(crate) running_us: u64,
     #[prost(bool, tag = "4")]
@@ -339,15 +340,15 @@ pub(crate) struct HealthReply {
     pub(crate) max_level: u32,
     #[prost(uint32, tag = "7")]
     pub(crate) recorded_level: u32,
-    /// It has found damage in its data, and has not repaired it yet.
+    /// The node has found damage in its data, and has not repaired it yet.
     #[prost(bool, tag = "8")]
     pub(crate) damaged: bool,
 }
 
-/// Has a node compute the digest of its state after a command that is yet to be proposed.
+/// Asks a node to compute the digest of its state after a command that is yet to be proposed.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct StartCheckCall {
-    /// That command's request id.
+    /// That command's request ID.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) round: Vec<u8>,
     /// Also verify all checksums.
@@ -357,12 +358,12 @@ pub(crate) struct StartCheckCall {
     pub(crate) throttled: bool,
 }
 
-/// Requests the result of a [`StartCheck`].
+/// Requests the result of a [`StartCheckCall`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct PollCheckCall {
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) round: Vec<u8>,
-    /// Log index of the command; 0: it was not committed.
+    /// Log index of the command; 0 if it was not committed.
     #[prost(uint64, tag = "2")]
     pub(crate) index: u64,
     /// Ends the check.
@@ -372,18 +373,18 @@ pub(crate) struct PollCheckCall {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct CheckVerdict {
-    /// The digest of a majority of voters; empty: there is none.
+    /// The digest that a majority of voters reported; empty if there is none.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) digest: Vec<u8>,
-    /// The voters that have it.
+    /// The voters that reported that digest.
     #[prost(uint64, repeated, tag = "2")]
     pub(crate) voters: Vec<u64>,
-    /// There is none, and digests differ.
+    /// The digests differ, and none has a majority.
     #[prost(bool, tag = "3")]
     pub(crate) undecided: bool,
 }
 
-/// Response to a [`PollCheck`]. Empty until the check is done.
+/// Response to a [`PollCheckCall`]. Empty until the check is done.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct CheckReply {
     #[prost(bool, tag = "1")]
@@ -391,7 +392,7 @@ pub(crate) struct CheckReply {
     /// Log index of the digest.
     #[prost(uint64, tag = "2")]
     pub(crate) index: u64,
-    /// SHA-256; empty: none was computed.
+    /// SHA-256 of the state; empty if none was computed.
     #[prost(bytes = "vec", tag = "3")]
     pub(crate) digest: Vec<u8>,
     #[prost(uint64, tag = "4")]
@@ -399,7 +400,7 @@ pub(crate) struct CheckReply {
     /// The node's damage, if it has any.
     #[prost(string, tag = "5")]
     pub(crate) damage: String,
-    /// That damage is an earlier verdict.
+    /// The damage is a divergence that an earlier check found.
     #[prost(bool, tag = "6")]
     pub(crate) diverged: bool,
     /// Why the digest or the scrub is incomplete, if it is.
@@ -412,12 +413,12 @@ pub(crate) struct ProposeCall {
     /// An encoded command.
     #[prost(bytes = "bytes", tag = "1")]
     pub(crate) command: bytes::Bytes,
-    /// How long its proposer waits.
+    /// How long the proposer waits for the outcome.
     #[prost(uint64, tag = "2")]
     pub(crate) wait_ms: u64,
 }
 
-/// What became of a [`ProposeCall`].
+/// Response to a [`ProposeCall`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ProposeReply {
     #[prost(oneof = "ProposeOutcome", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
@@ -434,7 +435,7 @@ pub(crate) enum ProposeOutcome {
     Applied(u64),
     #[prost(message, tag = "2")]
     CheckFailed(FailedCheck),
-    /// Nothing was written: ask who leads, or has a quorum, now.
+    /// Nothing was written: look up the current leader and retry there.
     #[prost(bool, tag = "3")]
     NotLeader(bool),
     /// Nothing was written.
@@ -443,10 +444,10 @@ pub(crate) enum ProposeOutcome {
     /// Nothing was written.
     #[prost(bool, tag = "5")]
     Busy(bool),
-    /// It may be applied.
+    /// The command may or may not be applied.
     #[prost(bool, tag = "6")]
     Unknown(bool),
-    /// Nothing was written: more than an entry may be, in bytes.
+    /// Nothing was written: the command exceeds this size limit, in bytes.
     #[prost(uint64, tag = "7")]
     TooLarge(u64),
     /// Log index of the command, which was for data that a restore has replaced.

@@ -1,4 +1,4 @@
-//! What peers may ask of this node besides Raft's own calls, and which part of it answers.
+//! Dispatches the peer calls that are not Raft's own to the component that handles them.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::{
     net::{ClusterPortHandler, PeerCall, PeerReply},
 };
 
-/// The node behind the cluster port.
+/// Connects the cluster port to the rest of the node.
 pub(super) struct PeerCallHandler {
     pub(super) node: Arc<RaftInner>,
     pub(super) failure_detector: Arc<LeaderFailureDetector>,

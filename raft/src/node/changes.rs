@@ -1,4 +1,4 @@
-//! The change stream, as callers see it; `disk/state/stream.rs` reads it.
+//! The public interface of the change stream, which `disk/state/stream.rs` reads.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -11,8 +11,7 @@ use crate::{
 };
 
 impl Raft {
-    /// Applied changes after log index `after`: about `max_bytes` of log at most, but at least one entry. `through == after` if there is
-    /// no entry. It stops before a restore or a recovery from lost quorum. On any node.
+    /// Returns the applied changes after log index `after`: about `max_bytes` of log at most, but at least one entry. `through == after` if there is no entry. The batch stops before a restore or a quorum recovery. Works on any node.
     ///
     /// # Errors
     /// `Forked` if the next entry is such a fork. After that and `Unavailable`, a consumer starts again from a checkpoint.
@@ -22,15 +21,14 @@ impl Raft {
         max_bytes: usize,
     ) -> Result<ChangeStreamBatch, ChangesError> {
         let cluster = &self.0.cluster;
-        // A checkpoint can be ahead of the announced position for a moment, and another node can be.
+        // `after` may come from a checkpoint or another node, which can briefly be ahead of this node's published position.
         self.wait_applied(after, now() + cluster.timing.election_max)
             .await
             .map_err(|_| ChangesError::Unavailable)?;
         self.0.state.changes(&cluster.log, after, max_bytes).await
     }
 
-    /// Keeps this node's log after that index, within the bound for members that are behind and while the disk has room; `None` releases
-    /// it. There is one hold, and it ends with the process.
+    /// Retains this node's log after that index, within the limit for lagging members and while the disk has space; `None` releases the hold. There is only one hold, and it does not survive a restart.
     pub fn hold_changes(&self, after: Option<u64>) {
         let after = after.unwrap_or(NO_HOLD);
         self.0.change_stream_hold.store(after, Ordering::Relaxed);
@@ -41,8 +39,7 @@ impl Raft {
         self.0.guest_protocol.store(protocol.map(Arc::new));
     }
 
-    /// From now on, commands that this node proposes or is forwarded carry this clock's time; `None` stops that. Version 0.1.0 cannot apply
-    /// such commands, so the feature level must allow them.
+    /// Stamps the commands that this node proposes, including forwarded ones, with this clock's time; `None` stops that. Version 0.1.0 cannot apply such commands, so the feature level must allow them.
     pub fn set_command_clock(&self, clock: Option<fn() -> u64>) {
         self.0.writes.set_clock(clock);
     }

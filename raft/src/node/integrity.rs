@@ -1,4 +1,4 @@
-//! The handle's side of `integrity/`.
+//! The public interface of `integrity/`.
 
 use std::time::Instant;
 
@@ -26,8 +26,7 @@ impl Raft {
         self.0.integrity.stats()
     }
 
-    /// Has every member scrub its data and compute a digest of its state at one log index, and compares the digests. Works on any node.
-    /// A member that is found damaged begins to repair itself; this does not wait for that.
+    /// Makes every member scrub its data and compute a digest of its state at one log index, and compares the digests. Works on any node. A member that is found damaged begins to repair itself; this does not wait for that.
     ///
     /// Returns at most a few election timeouts after `deadline`; members that have not finished by then are reported as incomplete.
     pub async fn verify(&self, speed: VerifySpeed, deadline: Instant) -> ClusterVerification {

@@ -1,11 +1,11 @@
 //! The node: openraft, its stores and its network behind one handle.
 //!
-//! In: commands, reads, membership and leadership transfers. Out: outcomes told apart by what the caller does next.
+//! In: commands, reads, membership changes and leadership transfers. Out: outcomes, distinguished by what the caller does next.
 //!
 //! Invariants
 //! - A proposal's outcome is one of: nothing written, committed, unknown, fatal.
-//! - A read index is never answered from local knowledge alone, unless this node is the only voter.
-//! - Every wait ends at the caller's deadline, but for reads of the state, which wait for the disk and end when they are dropped.
+//! - A read index never comes from local knowledge alone, unless this node is the only voter.
+//! - Every wait ends at the caller's deadline, except reads of the state, which wait for the disk until they are dropped.
 
 mod call_handler;
 mod changes;
@@ -26,10 +26,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use openraft::{
-    async_runtime::WatchReceiver as _,
-    errors::{InitializeError as CoreInitializeError, RaftError},
-};
+use openraft::{async_runtime::WatchReceiver as _, errors::RaftError};
 use tokio::{sync::watch, time::timeout_at};
 use tokio_util::task::TaskTracker;
 
@@ -68,65 +65,65 @@ use crate::{
     writes::CommandProposer,
 };
 
-/// How a node takes part.
+/// The configuration of a Raft node.
 #[derive(Clone, Debug)]
 pub struct RaftOptions {
-    /// As saved in the data directory.
+    /// The node's identity, as saved in the data directory.
     pub identity: RaftIdentity,
-    /// What the cluster keeps on record about this node.
+    /// This node's name, addresses and version, as they are to be recorded in the membership.
     pub me: PeerInfo,
-    /// Scales every time-out; 1 is for a local network and fast disks. 1 to 10.
+    /// The `performance_multiplier`, 1 to 10, which scales every timeout. 1 suits a local network and fast disks.
     pub multiplier: u32,
-    /// Largest encoded command, bytes; at most 4 MiB.
+    /// Maximum size of an encoded command in bytes; at most 4 MiB.
     pub max_entry_size: usize,
-    /// Bytes to keep free on the data directory's disk; `None`: 2 % of it, 96 MiB to 1 GiB.
+    /// Bytes to keep free on the data directory's disk. `None` means 2% of the disk, but between 96 MiB and 1 GiB.
     pub min_free_disk: Option<u64>,
     /// When to take snapshots, and how much log to keep.
     pub snapshots: SnapshotOptions,
-    /// How often autopilot looks and acts.
+    /// The intervals at which autopilot polls the cluster and changes it.
     pub pace: AutopilotIntervals,
 }
 
-/// Who is to lead next.
+/// The requested target of a leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NextLeader {
-    /// The best one that is eligible.
+    /// The best eligible voter.
     Best,
-    /// The best one; one that is marked ineligible is better than nobody.
+    /// The best eligible voter or, if there is none, the best voter that is marked ineligible.
     Anybody,
-    /// The node of this name.
+    /// The node with this name.
     Named(String),
 }
 
 /// One member as this node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftMemberStatus {
-    /// Its Raft id.
+    /// The member's Raft ID.
     pub raft_id: u64,
-    /// What the cluster has on record about it.
+    /// The member's record in the membership.
     pub info: PeerInfo,
-    /// Whether its vote counts. While a change is in progress: whether it counted before and will after.
+    /// Whether the member is a voter. During a change, whether it is one both before and after.
     pub voter: bool,
-    /// Whether it leads.
+    /// Whether the member is the leader.
     pub leader: bool,
-    /// How long ago it last answered this node; only on the leader, and never for the leader itself.
+    /// Time since the member last responded to this node. Set only on the leader, and never for the leader itself.
     pub last_ack: Option<Duration>,
-    /// The last entry known to be on it; only on the leader.
+    /// Index of the last log entry known to be replicated to the member. Set only on the leader.
     pub matched: Option<u64>,
 }
 
 /// A node's view of itself and the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftNodeStatus {
-    /// This node's Raft id.
+    /// This node's Raft ID.
     pub raft_id: u64,
     /// Current term.
     pub term: u64,
-    /// The leader's Raft id, if known.
+    /// The leader's Raft ID, if known.
     pub leader: Option<u64>,
     /// See [`RaftRole::is_ready_leader`].
     pub is_ready_leader: bool,
-    /// When this node became a ready leader, milliseconds since the Unix epoch; only while it is one.
+    /// When this node became a ready leader, in milliseconds since the Unix epoch. Set only while it is one.
     pub leader_since_ms: Option<u64>,
     /// Highest log index known to be committed.
     pub committed: u64,
@@ -134,20 +131,20 @@ pub struct RaftNodeStatus {
     pub applied: u64,
     /// Index of the last entry in this node's log.
     pub last_log: u64,
-    /// Every member, by Raft id.
+    /// All members, ordered by Raft ID.
     pub members: Vec<RaftMemberStatus>,
     /// Log index of the membership.
     pub membership_index: u64,
 }
 
-/// What a node holds, for its operator; see [`Raft::usage`].
+/// A node's memory and disk usage; see [`Raft::usage`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftResourceUsage {
     /// Bytes of proposals that wait for their outcome.
     pub in_flight_bytes: usize,
     /// Bytes of the log's files.
     pub log_bytes: u64,
-    /// The state's database.
+    /// Size of the state's database.
     pub state: DatabaseSize,
 }
 
@@ -171,7 +168,7 @@ struct RaftInner {
     writes: Arc<CommandProposer>,
     integrity: Arc<IntegrityMonitor>,
     tasks: TaskSupervisor,
-    /// openraft's part of the stores' users.
+    /// Tracks openraft's tasks that use the stores, so that shutdown can wait for them.
     store_users: TaskTracker,
     dir_lock: Mutex<Option<DirLock>>,
     is_closed: tokio::sync::Mutex<bool>,
@@ -184,16 +181,16 @@ impl std::fmt::Debug for Raft {
 }
 
 impl Raft {
-    /// Whether the node has neither a log nor a vote: it can make a cluster, or join one.
+    /// Whether the node has neither a log nor a vote, and so can create or join a cluster.
     #[must_use]
     pub fn is_pristine(&self) -> bool {
         self.0.cluster.log.is_pristine()
     }
 
-    /// Makes a cluster whose only member is this node.
+    /// Creates a cluster whose only member is this node.
     ///
     /// # Errors
-    /// `NotPristine` when it already takes part in one.
+    /// `NotPristine` if the node is already part of a cluster.
     pub async fn initialize(&self) -> Result<(), InitializeError> {
         let own_member = (self.0.options.identity.raft_id, self.0.options.me.clone());
         match self
@@ -205,16 +202,17 @@ impl Raft {
         {
             Ok(()) => Ok(()),
             Err(RaftError::APIError(
-                CoreInitializeError::NotAllowed(_) | CoreInitializeError::NotInMembers(_),
+                openraft::errors::InitializeError::NotAllowed(_)
+                | openraft::errors::InitializeError::NotInMembers(_),
             )) => Err(InitializeError::NotPristine),
             Err(RaftError::Fatal(fatal)) => Err(InitializeError::Fatal(fatal.to_string())),
         }
     }
 
-    /// Replicates and applies `command`; only the leader can.
+    /// Replicates and applies `command`. Leader only.
     ///
     /// # Errors
-    /// `Unknown` and `Fatal` after the command may have been written; all others mean that nothing was.
+    /// After `Unknown` and `Fatal` the command may have been written; all others mean that it was not.
     pub async fn propose(
         &self,
         command: Command,
@@ -223,8 +221,7 @@ impl Raft {
         self.0.writes.propose(command, deadline.into()).await
     }
 
-    /// As [`Raft::propose`], up to the largest entry that any node accepts: for the server's own work, which a low
-    /// [`RaftOptions::max_entry_size`] must not stop.
+    /// As [`Raft::propose`], but up to the largest entry that any node accepts. For the server's own work, which a low [`RaftOptions::max_entry_size`] must not block.
     ///
     /// # Errors
     /// As [`Raft::propose`].
@@ -237,13 +234,13 @@ impl Raft {
         writes.propose_maintenance(command, deadline.into()).await
     }
 
-    /// The largest command that [`Raft::propose`] takes, bytes.
+    /// The size in bytes of the largest command that [`Raft::propose`] accepts.
     #[must_use]
     pub fn max_entry_size(&self) -> usize {
         self.0.options.max_entry_size
     }
 
-    /// As [`Raft::propose`], on any node: one that does not lead has the leader do it.
+    /// As [`Raft::propose`], on any node: a follower forwards the command to the leader.
     ///
     /// # Errors
     /// As [`Raft::propose`].
@@ -258,13 +255,13 @@ impl Raft {
             .await
     }
 
-    /// A log index that covers every write acknowledged, anywhere in the cluster, before this call. On any node.
+    /// Returns a log index that covers every write acknowledged, anywhere in the cluster, before this call. Works on any node.
     ///
     /// # Errors
     /// `NoQuorum` when no leader confirmed one before `deadline`.
     pub async fn read_index(&self, deadline: Instant) -> Result<u64, ReadError> {
         loop {
-            // Probes are bounded by themselves; a timer per read costs as much as the read's share of a probe.
+            // Probes have their own timeout. A timer per read costs as much as the read's share of a probe, so one is set only near the deadline.
             let max_probe_time = self.0.cluster.timing.election_max * 3;
             let result = if deadline.saturating_duration_since(now()) > max_probe_time {
                 Ok(self.0.read_index.get().await)
@@ -277,12 +274,13 @@ impl Raft {
                 Ok(Err(ReadIndexError::NoLeader | ReadIndexError::NoQuorum)) => {}
                 Err(_) => return Err(ReadError::NoQuorum),
             }
+
             let mut role = self.watch();
             role.mark_unchanged();
             if self.0.tasks.closing.is_cancelled() || now() >= deadline {
                 return Err(ReadError::NoQuorum);
             }
-            // A leader may be known any moment; the question is asked again unless Raft has stopped.
+            // A leader may become known at any moment, so retry unless Raft has stopped.
             let retry_delay = Duration::from_millis(20).min(deadline - now());
             if let Ok(Err(_stopped)) = tokio::time::timeout(retry_delay, role.changed()).await {
                 return Err(ReadError::NoQuorum);
@@ -290,11 +288,10 @@ impl Raft {
         }
     }
 
-    /// Whether no other node has led since this one began to lead in `term`, up to this call at least: what was read from this node's
-    /// state before the call was then as new as a linearizable read.
+    /// Whether no other node has been the leader between this node's election in `term` and this call. If so, reads of this node's state before the call were as fresh as linearizable reads.
     ///
     /// # Errors
-    /// `NoQuorum` when nobody could tell before `deadline`.
+    /// `NoQuorum` if that could not be determined before `deadline`.
     pub async fn has_led_since(&self, term: u64, deadline: Instant) -> Result<bool, ReadError> {
         let mut role = self.watch();
         let deposed = role.wait_for(|role| !role.is_ready_leader || role.term != term);
@@ -313,7 +310,7 @@ impl Raft {
     /// Returns once this node has applied `index`.
     ///
     /// # Errors
-    /// `NoQuorum` when it has not by `deadline`.
+    /// `NoQuorum` if it has not by `deadline`.
     pub async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<(), ReadError> {
         if self.0.state.applied() >= index {
             return Ok(());
@@ -330,7 +327,7 @@ impl Raft {
         }
     }
 
-    /// As [`RaftState::get_at`]; other work goes on while the disk is read.
+    /// As [`RaftState::get_at`], without blocking the caller's thread on the disk.
     ///
     /// # Errors
     /// Those of [`RaftState::get_at`].
@@ -342,7 +339,7 @@ impl Raft {
         self.0.reads.get_at(restores, key).await
     }
 
-    /// As [`RaftState::keys_at`]; other work goes on while the disk is read.
+    /// As [`RaftState::keys_at`], without blocking the caller's thread on the disk.
     ///
     /// # Errors
     /// Those of [`RaftState::keys_at`].
@@ -356,7 +353,7 @@ impl Raft {
         self.0.reads.keys_at(restores, prefix, after, limit).await
     }
 
-    /// As [`RaftState::walk_at`]; other work goes on meanwhile. The walk ends when `visit` says so, not when nobody waits for it.
+    /// As [`RaftState::walk_at`], without blocking the caller's thread. A walk that has begun continues until `visit` breaks, even if the future is dropped.
     ///
     /// # Errors
     /// Those of [`RaftState::walk_at`].
@@ -369,7 +366,7 @@ impl Raft {
         self.0.reads.walk_at(restores, prefix, visit).await
     }
 
-    /// As [`RaftState::mod_index`]; other work goes on while the disk is read.
+    /// As [`RaftState::mod_index`], without blocking the caller's thread on the disk.
     ///
     /// # Errors
     /// Those of [`RaftState::mod_index`].
@@ -377,8 +374,7 @@ impl Raft {
         self.0.reads.mod_index(key).await
     }
 
-    /// As [`RaftState::outcome`]; other work goes on while the disk is read. What a leader that is ready does not know has not been applied,
-    /// and will not be unless it was proposed on that node.
+    /// As [`RaftState::outcome`], without blocking the caller's thread on the disk. A request that a ready leader does not know has not been applied, and will not be unless it was proposed on that node.
     ///
     /// # Errors
     /// Those of [`RaftState::outcome`].
@@ -386,7 +382,7 @@ impl Raft {
         self.0.reads.outcome(request_id).await
     }
 
-    /// The log indexes and [answers](crate::Command::answer) of up to `limit` commands after `index` whose outcomes are stored.
+    /// The log indexes and [responses](crate::Command::answer) of up to `limit` commands after `index` whose outcomes are stored.
     ///
     /// # Errors
     /// Those of [`RaftState::outcome`].
@@ -398,13 +394,13 @@ impl Raft {
         self.0.reads.responses_after(index, limit).await
     }
 
-    /// Local reads of the state.
+    /// The state, for local reads.
     #[must_use]
     pub fn state(&self) -> Arc<RaftState> {
         Arc::clone(&self.0.state)
     }
 
-    /// What this node did with snapshots since it started. Cheap and never waits.
+    /// Snapshot metrics since this node started. Cheap and never waits.
     #[must_use]
     pub fn snapshot_stats(&self) -> SnapshotStats {
         let newest = self.0.state.snapshots.newest();
@@ -425,7 +421,11 @@ impl Raft {
         self.0.cluster.metrics(|metrics| RaftNodeStatus {
             raft_id,
             term: metrics.current_term,
-            leader: known_leader(metrics, timing).filter(|_| has_leader),
+            leader: if has_leader {
+                known_leader(metrics, timing)
+            } else {
+                None
+            },
             is_ready_leader: role.is_ready_leader && metrics.state.is_leader(),
             leader_since_ms: role.is_ready_leader.then_some(since),
             committed: committed_index(metrics).max(applied),
@@ -436,35 +436,32 @@ impl Raft {
         })
     }
 
-    /// Log index up to which this node knows entries to be committed, applied here or not: whatever is proposed from now on comes
-    /// behind it. Cheap.
+    /// The log index up to which this node knows entries to be committed, whether or not it has applied them. Any later proposal gets a higher index. Cheap.
     #[must_use]
     pub fn committed(&self) -> u64 {
         let committed_so_far = self.0.cluster.metrics(committed_index);
         committed_so_far.max(self.0.state.applied())
     }
 
-    /// The part this node plays now. Cheap.
+    /// This node's current role. Cheap.
     #[must_use]
     pub fn role(&self) -> RaftRole {
         *self.0.role.borrow()
     }
 
-    /// Whether there is a leader as far as this node can tell, if need be from what it heard five election time-outs ago:
-    /// `false` on a node that is cut off, and on all nodes of a cluster that has lost its quorum. A node that leads alone is
-    /// never without.
+    /// Whether this node has been in contact with a leader, or as the leader with its quorum, within five election timeouts. `false` on a partitioned node, and on all nodes of a cluster that has lost its quorum. Always `true` on a leader that is the only voter.
     #[must_use]
     pub fn has_leader(&self) -> bool {
         self.0.cluster.has_leader()
     }
 
-    /// The `api_addr` on record of member `raft_id`. Cheap.
+    /// The recorded `api_addr` of member `raft_id`. Cheap.
     #[must_use]
     pub fn api_addr(&self, raft_id: u64) -> Option<String> {
         self.0.dialer.as_ref()?.directory.api_addr(raft_id)
     }
 
-    /// What the node holds at this moment, for its operator.
+    /// The node's current memory and disk usage, for the operator.
     #[must_use]
     pub fn usage(&self) -> RaftResourceUsage {
         RaftResourceUsage {
@@ -474,7 +471,7 @@ impl Raft {
         }
     }
 
-    /// Whether this node falls behind and knows it: its disk is so full that it takes no log entries, or hangs; or it is a damaged follower.
+    /// Whether this node knows that it is falling behind: its disk hangs or is too full to accept log entries, or it is a damaged follower.
     #[must_use]
     pub fn is_falling_behind(&self) -> bool {
         let health = self.0.members.vitals.health();
@@ -483,17 +480,16 @@ impl Raft {
             || (health.damaged && !self.0.cluster.is_leading())
     }
 
-    /// The part this node plays, now and whenever it changes.
+    /// Watches this node's role.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<RaftRole> {
         self.0.role.clone()
     }
 
-    /// Admits a new node: gives it a Raft id that was never used, and adds it as a learner. The leader promotes it when
-    /// it has caught up, unless it is a non-voter; a voter of the same name leaves in the same change.
+    /// Adds a node as a learner, and returns its Raft ID, which was never used before. The leader promotes it when it has caught up, unless it is a non-voter; a voter with the same name is removed in the same change.
     ///
     /// # Errors
-    /// Only the leader can; `InProgress` and `NoQuorum` are worth another try.
+    /// `NotLeader` unless this node is the leader. `InProgress` and `NoQuorum` may be retried.
     pub async fn add_node(&self, info: PeerInfo) -> Result<u64, MembershipError> {
         let timeout = self.0.cluster.timing.election_max * 5;
         tokio::time::timeout(timeout, reconcile::add_node(&self.0.members, info))
@@ -501,10 +497,10 @@ impl Raft {
             .unwrap_or(Err(MembershipError::NoQuorum))
     }
 
-    /// Puts this node's addresses and version on record, if they have changed. On any node.
+    /// Records this node's addresses and version in the membership, if they have changed. Works on any node.
     ///
     /// # Errors
-    /// `NotLeader` and `NoQuorum` are worth another try; `Refused` says why not.
+    /// `NotLeader` and `NoQuorum` may be retried. `Refused` is final, and has the reason.
     pub async fn announce(&self, info: PeerInfo) -> Result<(), MembershipError> {
         let timeout = self.0.cluster.timing.election_max * 5;
         tokio::time::timeout(timeout, self.0.members.announce(info))
@@ -525,7 +521,7 @@ impl Raft {
         dial_leader(self.watch(), leader, dialer.connect(leader, alpn)).await
     }
 
-    /// The same for any member, whoever leads.
+    /// A mutually authenticated connection to any `member`, leader or not, for protocol `alpn`.
     ///
     /// # Errors
     /// See [`DialError`]; nothing was sent in any case.
@@ -538,11 +534,10 @@ impl Raft {
         dialer.connect(member, alpn).await
     }
 
-    /// Transfers leadership and waits until another node leads.
+    /// Transfers leadership and waits until another node is the leader.
     ///
     /// # Errors
-    /// Why there is nobody to hand it to, or why the named node cannot lead: nothing has changed then. `TimedOut` at the
-    /// deadline.
+    /// `TimedOut` at the deadline. If there is no suitable voter, or the named node cannot be the leader, the error says why and nothing has changed.
     pub async fn transfer_leader(
         &self,
         to: NextLeader,
@@ -559,23 +554,22 @@ impl Raft {
         transfer(&self.0.members, self.watch(), &target, deadline.into()).await
     }
 
-    /// What the operator wants of autopilot. To be told on every node, or at least on the leader whenever it becomes
-    /// one: until then autopilot does nothing that the operator might have forbidden.
+    /// Sets the operator's autopilot configuration. Call it on every node, or at least whenever a node becomes the leader: until then autopilot does nothing that the operator might have forbidden.
     pub fn set_autopilot(&self, settings: RaftAutopilotSettings) {
         self.0.members.tracker.set_settings(settings);
     }
 
-    /// The cluster as autopilot sees it; `None` on a node that does not lead.
+    /// The cluster as autopilot sees it; `None` unless this node is the leader.
     #[must_use]
     pub fn autopilot(&self) -> Option<AutopilotStatus> {
         let cluster = &self.0.cluster;
         cluster.metrics(|metrics| self.0.members.tracker.status(metrics, cluster.timing))
     }
 
-    /// Removes the node of this name, or all of them: only the leader can.
+    /// Removes every member with this name. Leader only.
     ///
     /// # Errors
-    /// `Unknown`; `Refused` when the rest would have no quorum; `IsLeader` when it is this node.
+    /// `Unknown` if no member has the name; `Quorum` if the remaining voters would have no quorum; `IsLeader` if it is this node.
     pub async fn remove_node(&self, name: &str) -> Result<(), MembershipError> {
         let members = self.status().members;
         if !members.iter().any(|member| member.info.name == name) {
@@ -585,20 +579,19 @@ impl Raft {
         self.with_membership_timeout(removing).await
     }
 
-    /// Takes the vote of the node of this name until it is given back, or gives it back: the node then votes as soon as
-    /// it has caught up. Only the leader can.
+    /// Makes the named node a non-voter, or lets it vote again, in which case it is promoted as soon as it has caught up. Leader only.
     ///
     /// # Errors
-    /// `Unknown`; `Refused` when there is nothing to change or the rest would have no quorum; `IsLeader`.
+    /// `Unknown` if no member has the name; `Refused` if there is nothing to change; `Quorum` if the remaining voters would have no quorum; `IsLeader`.
     pub async fn set_non_voter(&self, name: &str, non_voter: bool) -> Result<(), MembershipError> {
         let changing = reconcile::set_non_voter(&self.0.members, name, non_voter);
         self.with_membership_timeout(changing).await
     }
 
-    /// Asks the leader to remove this node; not while it leads itself.
+    /// Asks the leader to remove this node. Fails while this node is the leader.
     ///
     /// # Errors
-    /// `Refused` when the rest would have no quorum; `NotLeader` and `NoQuorum` are worth another try.
+    /// `Refused` if the remaining voters would have no quorum. `NotLeader` and `NoQuorum` may be retried.
     pub async fn leave(&self) -> Result<(), MembershipError> {
         self.with_membership_timeout(self.0.members.leave()).await
     }
@@ -613,7 +606,7 @@ impl Raft {
             .unwrap_or(Err(MembershipError::NoQuorum))
     }
 
-    /// Resolves, in words for the operator, when it is certain that the cluster has removed this node.
+    /// Resolves, with a message for the operator, when it is certain that the cluster has removed this node.
     pub async fn wait_for_removal(&self) -> String {
         loop {
             if let Some(reason) = self.0.cluster.removal_reason() {
@@ -623,12 +616,12 @@ impl Raft {
         }
     }
 
-    /// Resolves, with the reason, when this node cannot go on: a failed sync, a damaged log entry to apply, a stopped core, a task that has
-    /// panicked. The process should end. Never resolves because of [`Raft::shutdown`].
+    /// Resolves, with the reason, when this node cannot continue: a sync failed, a log entry to apply is damaged, openraft has stopped, or a task has panicked. The process should then exit. [`Raft::shutdown`] never causes it to resolve.
     pub async fn wait_for_fatal_error(&self) -> String {
         let mut metrics = self.0.cluster.raft_core.metrics();
         let mut log = self.0.cluster.log.progress();
         let mut tasks = self.0.tasks.failure();
+
         loop {
             if let Some(reason) = tasks.borrow_and_update().clone() {
                 return reason;
@@ -643,7 +636,8 @@ impl Raft {
             {
                 return fatal.to_string();
             }
-            // Log and metrics change with every sync: looking that often would only cost time.
+
+            // The log and the metrics change with every sync; checking that often would waste time.
             tokio::time::sleep(Duration::from_millis(20)).await;
             tokio::select! {
                 () = self.0.tasks.closing.cancelled() => std::future::pending().await,
@@ -652,9 +646,9 @@ impl Raft {
                         return "Raft has stopped".to_owned();
                     }
                 }
-                // Its sender is in `self`.
+                // Cannot fail, since `self` holds the sender.
                 _ = tasks.changed() => {}
-                // The log closes only at shutdown; until then a change is looked at above.
+                // The log closes only at shutdown. Any other change is checked in the next iteration.
                 changed = log.changed() => if changed.is_err() {
                     std::future::pending().await
                 },
@@ -674,15 +668,18 @@ impl Raft {
         if std::mem::replace(&mut *closed, true) {
             return;
         }
-        // Peers first: nothing new comes in.
+
+        // Close peer connections first, so that no new work arrives.
         self.0.tasks.closing.cancel();
         wait_for_tasks(&self.0.tasks.tracker, "connections").await;
         if let Err(error) = self.0.cluster.raft_core.shutdown().await {
             tracing::error!(%error, "stopping Raft failed");
         }
         wait_for_tasks(&self.0.store_users, "applying").await;
-        // Last, when nobody writes any more.
-        let (state, log) = (Arc::clone(&self.0.state), self.0.cluster.log.clone());
+
+        // Close the stores last, when no task writes any more.
+        let state = Arc::clone(&self.0.state);
+        let log = self.0.cluster.log.clone();
         let closing = spawn_blocking(move || {
             state.close();
             log.close();
@@ -694,7 +691,7 @@ impl Raft {
     }
 }
 
-/// Waits a bounded time for everything tracked to end.
+/// Waits a bounded time for all tracked tasks to exit.
 async fn wait_for_tasks(tracker: &TaskTracker, description: &str) {
     tracker.close();
     let result = tokio::time::timeout(Duration::from_secs(5), tracker.wait()).await;
@@ -720,10 +717,12 @@ fn member_statuses(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> Vec<RaftM
             info: info.clone(),
             voter: configs.iter().all(|voters| voters.contains(id)),
             leader: leader == Some(*id),
-            last_ack: acks
-                .and_then(|acks| acks.get(id).copied().flatten())
-                .filter(|_| *id != metrics.id)
-                .map(|acked| age(&acked)),
+            last_ack: if *id == metrics.id {
+                None
+            } else {
+                acks.and_then(|acks| acks.get(id).copied().flatten())
+                    .map(|acked| age(&acked))
+            },
             matched: matched
                 .and_then(|matched| matched.get(id).copied().flatten())
                 .map(|id| id.index),

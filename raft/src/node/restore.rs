@@ -1,4 +1,4 @@
-//! Finds out how a restore ended whose outcome was lost.
+//! Determines the outcome of a restore after the response to its commit was lost.
 
 use std::time::{Duration, Instant};
 
@@ -12,12 +12,11 @@ use crate::{
     },
 };
 
-/// Between two attempts to end a restore.
+/// Delay between two attempts to abort a restore.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl Raft {
-    /// Has the leader, whoever that is, abort restore `id` behind all its steps, and tells what came first. `restores`: how many there
-    /// had been when it began.
+    /// Proposes an abort of restore `id` through the current leader, ordered after all of its steps, and reports whether the commit or the abort came first. `restores` is the restore count from when the restore began.
     pub async fn end_restore(&self, id: [u8; 16], restores: u64, deadline: Instant) -> RestoreEnd {
         let abort = Command {
             ops: vec![Op::Restore(RestoreStep::Abort { id })],
@@ -28,19 +27,21 @@ impl Raft {
                 Ok(applied) => break applied,
                 Err(ProposeError::Fatal(_)) => return RestoreEnd::Unknown,
                 Err(_) if now() >= deadline => return RestoreEnd::Unknown,
-                // It may come twice: the second one finds nothing and does nothing.
+                // A duplicate abort is harmless: it finds nothing staged.
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         };
+
         if applied.is_applied() {
             return RestoreEnd::Aborted;
         }
-        // Nothing of it was staged any more. This node may have to catch up before it knows why.
+
+        // Nothing of this restore was staged any more. This node may have to catch up to learn why.
         let state = self.state();
         match self.wait_applied(applied.index, deadline).await {
             Ok(()) if state.last_restore() == Some(id) => RestoreEnd::Committed,
             Ok(()) if state.restores() == restores => RestoreEnd::Aborted,
-            // Another one has come after it, or instead of it.
+            // Another restore was committed after this one, or instead of it.
             Ok(()) | Err(_) => RestoreEnd::Unknown,
         }
     }
@@ -70,7 +71,7 @@ mod tests {
         }
     }
 
-    /// The restore's commit hangs in the log of a leader whose disk does not answer.
+    /// The restore's commit is stuck in the log of a leader whose disk hangs.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_commit_whose_outcome_was_lost_is_not_taken_for_one_that_failed() {
         let dir = tempfile::tempdir().unwrap();
@@ -105,7 +106,7 @@ mod tests {
         let shortly = || Instant::now() + Duration::from_millis(200);
         let lost = raft.propose(commit, shortly()).await;
         assert!(matches!(lost, Err(ProposeError::Unknown)), "{lost:?}");
-        // All that is acknowledged is here, and says nothing of what comes.
+        // Every acknowledged write is applied, which does not reveal the commit's outcome.
         let index = raft.read_index(soon()).await.unwrap();
         raft.wait_applied(index, soon()).await.unwrap();
         assert_eq!(state.last_restore(), None);
@@ -116,7 +117,7 @@ mod tests {
         assert_eq!(end, RestoreEnd::Committed);
         assert_eq!(state.last_restore(), Some(id));
 
-        // One that has not come to its commit. Asked again, it is still so.
+        // A restore that never reached its commit is aborted, also on a repeated call.
         let id = [2; 16];
         let begin = step(RestoreStep::Begin { id });
         assert!(raft.propose(begin, soon()).await.unwrap().is_applied());

@@ -43,12 +43,14 @@ impl RoleTracker {
                 instruments().elections.increment(1);
             }
             previous_vote = vote;
+
             position.mark_unchanged();
             newest.mark_unchanged();
             let role = self.refresh();
-            // What is applied matters only while a leader waits for its first entry.
+            // The applied position matters only while a leader waits for its first entry.
             let awaits_first_entry =
                 role.leader == Some(self.cluster.raft_id) && !role.is_ready_leader;
+
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() {
                     return;
@@ -56,15 +58,15 @@ impl RoleTracker {
                 changed = position.changed(), if awaits_first_entry => if changed.is_err() {
                     return;
                 },
-                // Its sender is in `self`.
+                // Cannot fail, since `self` holds the sender.
                 _ = newest.changed() => {}
-                // Losing the quorum is no event; it shows with time. And openraft's watches change one after the other:
-                // whatever was seen half done is seen whole a moment later.
+                // A lost quorum raises no event, so it must be polled. Polling also corrects a view that was read while openraft was updating its watches one after the other.
                 () = tokio::time::sleep(self.cluster.timing.heartbeat * 2) => {}
             }
         }
     }
 
+    /// Recomputes and publishes the role and the directory of members.
     pub(super) fn refresh(&self) -> RaftRole {
         let applied = self.state.position().borrow().applied;
         let own_id = self.cluster.raft_id;
@@ -74,7 +76,8 @@ impl RoleTracker {
             .metrics(|metrics| is_quorum_responsive(metrics, timing));
         let has_leader = self.cluster.has_leader();
         let newest = *self.cluster.newest_leader().borrow();
-        // The same watch as the one waited for: openraft updates one after the other.
+
+        // Read the same watch that `run` waits on, because openraft updates its watches one after the other.
         let receiver = self.cluster.raft_core.server_metrics();
         let (role, members) = {
             let metrics = receiver.borrow_watched();
@@ -82,16 +85,16 @@ impl RoleTracker {
             let has_applied_own_term =
                 applied.is_some_and(|id| id.leader_id == metrics.vote.leader_id);
             let role = if newest > metrics.vote.leader_id {
-                // Openraft waits for the disk to save its vote, or takes note of it in a moment.
+                // Openraft is waiting for the disk to save its vote, or is about to process the new leader.
                 RaftRole {
                     term: newest.term,
-                    leader: Some(newest.node_id).filter(|_| has_leader),
+                    leader: has_leader.then_some(newest.node_id),
                     is_ready_leader: false,
                 }
             } else {
                 RaftRole {
                     term: metrics.vote.leader_id.term,
-                    // Openraft names the last one it knew for as long as no other is elected.
+                    // Openraft keeps naming the last known leader until another is elected.
                     leader: metrics.current_leader.filter(|id| {
                         if *id == own_id {
                             is_leading
@@ -109,10 +112,12 @@ impl RoleTracker {
                 .collect();
             (role, members)
         };
+
         self.directory.replace(members);
         if let Some(links) = &self.cluster.links {
             links.retain(&self.directory);
         }
+
         self.role.send_if_modified(|current| {
             if *current == role {
                 return false;
@@ -120,7 +125,8 @@ impl RoleTracker {
             if role.is_ready_leader && !current.is_ready_leader {
                 self.leader_since_ms.store(now_ms(), Ordering::Relaxed);
             }
-            let changed = (current.leader, current.is_ready_leader) != (role.leader, role.is_ready_leader);
+            let changed =
+                current.leader != role.leader || current.is_ready_leader != role.is_ready_leader;
             match role.leader {
                 _ if !changed => {}
                 Some(leader) if leader != own_id => instruments().became_follower.increment(1),
@@ -128,7 +134,12 @@ impl RoleTracker {
                 Some(_) => {}
                 None => instruments().lost_leader.increment(1),
             }
-            tracing::info!(term = role.term, leader = ?role.leader, ready = role.is_ready_leader, "role");
+            tracing::info!(
+                term = role.term,
+                leader = ?role.leader,
+                ready = role.is_ready_leader,
+                "role"
+            );
             *current = role;
             true
         });

@@ -1,4 +1,4 @@
-//! Bringing a node up: settings, openraft, the tasks around it.
+//! Starts a node: validates the settings, creates openraft, and spawns the background tasks.
 //!
 //! Invariants
 //! - A failed start closes the stores, so that they can be opened again.
@@ -16,7 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::{
     disk::{
-        Stores,
+        DirLock, Stores,
         state::{OpenraftHandle, StateMachine},
     },
     health::{compaction, watchdog::Watchdog},
@@ -37,15 +37,15 @@ use crate::{
     writes::{CommandProposer, MAX_ENTRY_SIZE},
 };
 
-/// The cluster port.
+/// The listeners and TLS configuration of the cluster port.
 pub struct RaftTransport {
     /// Bound listeners.
     pub listeners: Vec<TcpListener>,
-    /// Asks for and verifies the peer's certificate; offers [`crate::ALPN`] and the names in `streams`.
+    /// Requests and verifies the peer's certificate; offers [`crate::ALPN`] and the names in `streams`.
     pub server_tls: Arc<rustls::ServerConfig>,
-    /// Verifies the server; the ALPN name is set here per connection.
+    /// Verifies the server. This crate sets the ALPN name for each connection.
     pub client_tls: Arc<rustls::ClientConfig>,
-    /// Who gets the connections of other protocols, by ALPN name.
+    /// The receivers of connections for other protocols, by ALPN name.
     pub streams: HashMap<&'static str, mpsc::Sender<IncomingStream>>,
 }
 
@@ -84,6 +84,7 @@ fn openraft_config(
             options.max_entry_size
         )));
     }
+
     let timing = RaftTimeouts::new(options.multiplier);
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let config = openraft::Config {
@@ -93,7 +94,7 @@ fn openraft_config(
         election_timeout_min: ms(timing.election_min),
         election_timeout_max: ms(timing.election_max),
         enable_pre_vote: Some(true),
-        // At least a lease and an election time-out: a leader cut off from its quorum must let go.
+        // At least a lease plus an election timeout: a leader that is cut off from its quorum must step down.
         quorum_loss_probe_interval: Some(ms(timing.election_max * 2)),
         // A leader that restarts quickly must be elected again: it may have forgotten what it had committed.
         enable_leader_restore: Some(false),
@@ -103,11 +104,12 @@ fn openraft_config(
         api_batch_linger_ms: 0,
         state_machine_channel_size: Some(65_536),
         snapshot_policy: SnapshotPolicy::Never,
-        // What is purged, `compaction.rs` decides, by bytes as well.
+        // `health/compaction.rs` decides what to purge, since it also considers the size in bytes.
         max_in_snapshot_log_to_keep: u64::MAX,
         install_snapshot_timeout: 60_000,
         ..openraft::Config::default()
     };
+
     let config = config
         .validate()
         .map_err(|error| RaftStartError::Settings(error.to_string()))?;
@@ -127,161 +129,226 @@ async fn start(
             return Err(error);
         }
     };
+
     let raft_id = options.identity.raft_id;
     let tasks = TaskSupervisor::default();
     let role = watch::Sender::new(RaftRole::default());
     let directory = Arc::<PeerDirectory>::default();
-    let dialer = transport.as_ref().map(|transport| {
-        let (identity, tls) = (options.identity.clone(), Arc::clone(&transport.client_tls));
+    let links = transport.as_ref().map(|transport| {
         let dialer = Dialer::new(
-            identity,
+            options.identity.clone(),
             Arc::clone(&directory),
-            tls,
+            Arc::clone(&transport.client_tls),
             timing.connect_step_timeout(),
         );
-        Arc::new(dialer.with_log(stores.log.clone()))
-    });
-    let links = dialer.clone().map(|dialer| {
         Arc::new(PeerLinks::new(
             raft_id,
-            dialer,
+            Arc::new(dialer.with_log(stores.log.clone())),
             timing.election_max,
             tasks.closing.clone(),
             Arc::clone(&stores.state.counters),
             role.subscribe(),
         ))
     });
+
     let store_users = TaskTracker::new();
-    let machine = StateMachine::new(Arc::clone(&stores.state), stores.log.clone());
-    let machine = machine.tolerating_damage().tracked_by(&store_users);
-    let created = OpenraftHandle::new(
-        raft_id,
-        Arc::new(openraft::Config {
-            enable_elect: !stores.log.awaits_epoch(),
-            ..config
-        }),
-        PeerClientFactory(links.clone()),
-        stores.log.clone(),
-        machine,
-    );
+    let created = start_openraft(raft_id, config, &stores, links.clone(), &store_users);
     let raft_core = match created.await {
         Ok(raft_core) => raft_core,
-        Err(fatal) => {
+        Err(error) => {
             stores.close().await;
-            return Err(RaftStartError::Raft(fatal.to_string()));
+            return Err(error);
         }
     };
+
     let cluster = ClusterHandle::new(raft_id, raft_core, stores.log, links, timing);
-    let vitals = Arc::default();
-    let members = MembershipManager {
-        cluster: cluster.clone(),
-        vitals: Arc::clone(&vitals),
-        tracker: Arc::default(),
-    };
-    let failure_detector = dialer.clone().map(|dialer| {
-        Arc::new(LeaderFailureDetector::new(
-            members.clone(),
-            dialer,
-            tasks.clone(),
-        ))
-    });
-    let writes = CommandProposer::new(
-        cluster.clone(),
-        Arc::clone(&vitals),
-        role.subscribe(),
-        options.max_entry_size,
-        tasks.clone(),
-    );
-    let writes = Arc::new(writes);
     let snapshot_receiver = SnapshotReceiver {
         cluster: cluster.clone(),
-        state: Arc::clone(&stores.state),
+        state: stores.state,
         incoming: Arc::default(),
     };
-    let integrity = IntegrityMonitor::start(
-        snapshot_receiver.clone(),
-        Arc::clone(&vitals),
-        Arc::clone(&writes),
-        &tasks,
-    );
-    let leader_since_ms = Arc::default();
-    let raft = Raft(Arc::new(RaftInner {
-        cluster: cluster.clone(),
-        members: members.clone(),
-        read_index: ReadIndex::new(cluster.clone(), Arc::clone(&stores.state), &tasks),
-        reads: LocalStateReader::new(Arc::clone(&stores.state)),
-        state: stores.state,
+    let node = Arc::new(RaftInner::new(
         options,
-        dialer,
-        role: role.subscribe(),
-        leader_since_ms: Arc::clone(&leader_since_ms),
-        guest_protocol: Arc::default(),
-        change_stream_hold: Arc::new(compaction::NO_HOLD.into()),
-        writes,
-        integrity,
-        tasks: tasks.clone(),
+        &snapshot_receiver,
+        &role,
+        tasks,
         store_users,
-        dir_lock: Mutex::new(Some(stores.lock)),
-        is_closed: tokio::sync::Mutex::new(false),
-    }));
-    let role_tracker = RoleTracker {
-        cluster: cluster.clone(),
-        state: raft.state(),
-        directory: Arc::clone(&directory),
-        role,
-        leader_since_ms,
-    };
-    // Before the first connection is accepted: a member must not be taken for a non-member.
-    role_tracker.refresh();
-    tasks.spawn_critical("role", role_tracker.run());
-    let intervals = raft.0.options.pace;
-    let reconcile = reconcile::run(members.clone(), raft.watch(), intervals);
-    tasks.spawn_critical("autopilot", reconcile);
-    tasks.spawn_critical("members' damage", reconcile::poll_damage(members.clone()));
-    tasks.spawn_critical("standing for election", candidacy::run(members.clone()));
-    let watchdog = Watchdog {
-        vitals: Arc::clone(&vitals),
-        cluster: cluster.clone(),
-        state: raft.state(),
-        log: cluster.log.clone(),
-        dir: cluster.log.path().to_owned(),
-        reserve_bytes: raft.0.options.min_free_disk,
-    };
-    tasks.spawn_critical("watchdog", watchdog.run());
-    let compaction = compaction::run(
-        cluster.clone(),
-        vitals,
-        raft.state(),
-        cluster.log.clone(),
-        Arc::clone(&raft.0.change_stream_hold),
-        raft.0.options.snapshots,
-    );
-    tasks.spawn_critical("snapshots and purge", compaction);
-    if let (Some(transport), Some(failure_detector)) = (transport, failure_detector) {
-        let server = ClusterPortServer {
-            identity: raft.0.options.identity.clone(),
-            cluster: cluster.clone(),
-            handler: PeerCallHandler {
-                node: Arc::clone(&raft.0),
-                failure_detector,
-            },
-            directory,
-            tls: transport.server_tls,
-            guests: Arc::clone(&raft.0.guest_protocol),
-            stream_handlers: transport.streams,
-            step_timeout: timing.connect_step_timeout(),
-            tasks,
-            current_connections: Mutex::default(),
-            snapshot_receiver,
-            logged_rejections: Mutex::default(),
-        };
-        server.spawn(transport.listeners);
+        stores.lock,
+    ));
+
+    // Before the first connection is accepted, so that no member is mistaken for a non-member.
+    start_role_tracker(&node, Arc::clone(&directory), role);
+    spawn_membership_tasks(&node);
+    spawn_storage_tasks(&node);
+    if let Some(transport) = transport {
+        spawn_cluster_port(&node, transport, directory, snapshot_receiver);
     }
+
     elect_if_sole_voter(&cluster, raft_id).await;
-    Ok(raft)
+    Ok(Raft(node))
 }
 
-/// The only voter has nobody to wait for.
+/// Starts openraft on `stores`. Its tasks that use them are tracked by `store_users`.
+async fn start_openraft(
+    raft_id: u64,
+    config: openraft::Config,
+    stores: &Stores,
+    links: Option<Arc<PeerLinks>>,
+    store_users: &TaskTracker,
+) -> Result<OpenraftHandle, RaftStartError> {
+    let machine = StateMachine::new(Arc::clone(&stores.state), stores.log.clone())
+        .tolerating_damage()
+        .tracked_by(store_users);
+    let config = Arc::new(openraft::Config {
+        enable_elect: !stores.log.awaits_epoch(),
+        ..config
+    });
+    let clients = PeerClientFactory(links);
+    OpenraftHandle::new(raft_id, config, clients, stores.log.clone(), machine)
+        .await
+        .map_err(|fatal| RaftStartError::Raft(fatal.to_string()))
+}
+
+impl RaftInner {
+    /// Creates the node's components on the cluster handle and state of `snapshot_receiver`. The write batcher, the integrity monitor and the read batchers spawn their tasks here.
+    fn new(
+        options: RaftOptions,
+        snapshot_receiver: &SnapshotReceiver,
+        role: &watch::Sender<RaftRole>,
+        tasks: TaskSupervisor,
+        store_users: TaskTracker,
+        dir_lock: DirLock,
+    ) -> Self {
+        let SnapshotReceiver { cluster, state, .. } = snapshot_receiver;
+        let members = MembershipManager {
+            cluster: cluster.clone(),
+            vitals: Arc::default(),
+            tracker: Arc::default(),
+        };
+        let writes = Arc::new(CommandProposer::new(
+            cluster.clone(),
+            Arc::clone(&members.vitals),
+            role.subscribe(),
+            options.max_entry_size,
+            tasks.clone(),
+        ));
+        let integrity = IntegrityMonitor::start(
+            snapshot_receiver.clone(),
+            Arc::clone(&members.vitals),
+            Arc::clone(&writes),
+            &tasks,
+        );
+
+        Self {
+            cluster: cluster.clone(),
+            members,
+            read_index: ReadIndex::new(cluster.clone(), Arc::clone(state), &tasks),
+            reads: LocalStateReader::new(Arc::clone(state)),
+            state: Arc::clone(state),
+            options,
+            dialer: cluster
+                .links
+                .as_ref()
+                .map(|links| Arc::clone(&links.dialer)),
+            role: role.subscribe(),
+            leader_since_ms: Arc::default(),
+            guest_protocol: Arc::default(),
+            change_stream_hold: Arc::new(compaction::NO_HOLD.into()),
+            writes,
+            integrity,
+            tasks,
+            store_users,
+            dir_lock: Mutex::new(Some(dir_lock)),
+            is_closed: tokio::sync::Mutex::new(false),
+        }
+    }
+}
+
+/// Publishes the role and fills `directory` before it returns, and spawns the task that keeps both up to date.
+fn start_role_tracker(
+    node: &RaftInner,
+    directory: Arc<PeerDirectory>,
+    role: watch::Sender<RaftRole>,
+) {
+    let role_tracker = RoleTracker {
+        cluster: node.cluster.clone(),
+        state: Arc::clone(&node.state),
+        directory,
+        role,
+        leader_since_ms: Arc::clone(&node.leader_since_ms),
+    };
+    role_tracker.refresh();
+    node.tasks.spawn_critical("role", role_tracker.run());
+}
+
+/// Spawns autopilot, its poll for damaged members, and the task that decides whether this node campaigns.
+fn spawn_membership_tasks(node: &RaftInner) {
+    let RaftInner { members, tasks, .. } = node;
+    let autopilot = reconcile::run(members.clone(), node.role.clone(), node.options.pace);
+    tasks.spawn_critical("autopilot", autopilot);
+    tasks.spawn_critical("members' damage", reconcile::poll_damage(members.clone()));
+    tasks.spawn_critical("standing for election", candidacy::run(members.clone()));
+}
+
+/// Spawns the disk watchdog and log compaction.
+fn spawn_storage_tasks(node: &RaftInner) {
+    let RaftInner { cluster, tasks, .. } = node;
+    let watchdog = Watchdog {
+        vitals: Arc::clone(&node.members.vitals),
+        cluster: cluster.clone(),
+        state: Arc::clone(&node.state),
+        log: cluster.log.clone(),
+        dir: cluster.log.path().to_owned(),
+        reserve_bytes: node.options.min_free_disk,
+    };
+    tasks.spawn_critical("watchdog", watchdog.run());
+
+    let compaction = compaction::run(
+        cluster.clone(),
+        Arc::clone(&node.members.vitals),
+        Arc::clone(&node.state),
+        cluster.log.clone(),
+        Arc::clone(&node.change_stream_hold),
+        node.options.snapshots,
+    );
+    tasks.spawn_critical("snapshots and purge", compaction);
+}
+
+/// Starts accepting connections on the listeners of `transport`.
+fn spawn_cluster_port(
+    node: &Arc<RaftInner>,
+    transport: RaftTransport,
+    directory: Arc<PeerDirectory>,
+    snapshot_receiver: SnapshotReceiver,
+) {
+    // A node with a transport always has a dialer.
+    let Some(dialer) = node.dialer.clone() else {
+        return;
+    };
+    let failure_detector =
+        LeaderFailureDetector::new(node.members.clone(), dialer, node.tasks.clone());
+
+    let server = ClusterPortServer {
+        identity: node.options.identity.clone(),
+        cluster: node.cluster.clone(),
+        handler: PeerCallHandler {
+            node: Arc::clone(node),
+            failure_detector: Arc::new(failure_detector),
+        },
+        directory,
+        tls: transport.server_tls,
+        guests: Arc::clone(&node.guest_protocol),
+        stream_handlers: transport.streams,
+        step_timeout: node.cluster.timing.connect_step_timeout(),
+        tasks: node.tasks.clone(),
+        current_connections: Mutex::default(),
+        snapshot_receiver,
+        logged_rejections: Mutex::default(),
+    };
+    server.spawn(transport.listeners);
+}
+
+/// Starts an election at once if this node is the only voter, since there is no other leader to wait for.
 async fn elect_if_sole_voter(cluster: &ClusterHandle, raft_id: u64) {
     let is_sole_voter = cluster
         .raft_core
@@ -291,7 +358,7 @@ async fn elect_if_sole_voter(cluster: &ClusterHandle, raft_id: u64) {
         })
         .await;
     if matches!(is_sole_voter, Ok(true)) && !cluster.log.awaits_epoch() {
-        // An error means that Raft has stopped, which `fatal` tells.
+        // An error means that Raft has stopped, which `Raft::wait_for_fatal_error` reports.
         drop(cluster.raft_core.trigger().elect(false).await);
     }
 }

@@ -1,4 +1,4 @@
-//! Asks every member, now, whether it is available and which feature levels it supports.
+//! Queries every member for its current availability and the feature levels that it supports.
 //!
 //! The membership's record of a node is not used for this: it is stale after a rollback, and an older leader drops the fields that
 //! it does not know.
@@ -13,11 +13,11 @@ use crate::health::{fetch_health, vitals::ReportedHealth};
 /// A member's own response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberReport {
-    /// The feature levels that its build supports.
+    /// The feature levels that the member's build supports.
     pub levels: RangeInclusive<u32>,
-    /// The feature level on record in its data directory.
+    /// The feature level recorded in the member's data directory.
     pub recorded_level: u32,
-    /// Whether a quorum can count on it: it is neither shutting down nor damaged, and has disk space for log entries.
+    /// Whether a quorum can rely on the member: it is neither shutting down nor damaged, and has disk space for log entries.
     pub is_available: bool,
 }
 
@@ -33,7 +33,7 @@ impl From<ReportedHealth> for MemberReport {
 }
 
 impl Raft {
-    /// Asks `members` in parallel; works on any node. `None` for a member that does not respond within an election timeout.
+    /// Queries `members` in parallel; works on any node. `None` for a member that does not respond within an election timeout.
     pub async fn survey(&self, members: &[RaftMemberStatus]) -> Vec<Option<MemberReport>> {
         let cluster = &self.0.cluster;
         let query = async |id: u64| {

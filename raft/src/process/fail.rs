@@ -1,9 +1,8 @@
-//! Points at which a test makes the process die, as `kill -9` there would.
+//! Fail points: places at which a test aborts the process, as `kill -9` would.
 //!
-//! In: the environment, `STRONGROOM_FAIL_POINT=NAME` or `NAME:N` for the N-th time it is passed. Only in builds with
-//! debug assertions; otherwise a point is nothing at all.
+//! In: the environment variable `STRONGROOM_FAIL_POINT=NAME`, or `NAME:N` for the N-th time that the point is reached. Only builds with debug assertions have fail points; in others they do nothing.
 
-/// Ends the process here if the environment says so.
+/// Aborts the process if the environment selects this fail point.
 #[cfg(debug_assertions)]
 pub fn point(name: &str) {
     use std::sync::{
@@ -25,7 +24,7 @@ pub fn point(name: &str) {
     }
 }
 
-/// Nothing, in a build that is meant for use.
+/// Does nothing in a build without debug assertions.
 #[cfg(not(debug_assertions))]
 pub fn point(_name: &str) {}
 

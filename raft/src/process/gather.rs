@@ -1,4 +1,4 @@
-//! Lets a batch grow by what other tasks are about to send. No timer is waited for.
+//! Grows a batch with the items that other ready tasks are about to send, without waiting for a timer.
 
 use std::time::Duration;
 
@@ -6,13 +6,12 @@ use tokio::{sync::mpsc::Receiver, task::yield_now};
 
 use super::runtime::Instant;
 
-/// After this time nobody more is let ahead.
+/// Gathering stops after this time.
 const MAX_GATHER_TIME: Duration = Duration::from_millis(2);
-/// So many share what a batch costs well enough.
+/// Gathering stops at this size, which amortizes the cost of a batch well enough.
 const TARGET_BATCH_SIZE: usize = 128;
 
-/// Yields to tasks that are ready and adds what they send to `batch`, up to `most` in all; again as long as that brings more. Who is alone
-/// waits for one yield.
+/// Yields to ready tasks and adds the items that they send to `batch`, up to `max_items` in total. Repeats while the batch grows, so a lone item waits for only one yield.
 pub(crate) async fn gather<T>(receiver: &mut Receiver<T>, batch: &mut Vec<T>, max_items: usize) {
     gather_for(receiver, batch, max_items, MAX_GATHER_TIME).await;
 }
@@ -23,7 +22,8 @@ async fn gather_for<T>(
     max_items: usize,
     max_time: Duration,
 ) {
-    let (started_at, mut previous_len) = (Instant::now(), 1);
+    let started_at = Instant::now();
+    let mut previous_len = 1;
     loop {
         yield_now().await;
         while batch.len() < max_items
@@ -50,7 +50,7 @@ mod tests {
 
     use super::*;
 
-    /// The size of a batch of one, to which so many come during each yield. A yield too many fails.
+    /// The final size of a batch of one item, if `arrivals` gives the number of items sent during each yield. Panics on an extra yield.
     fn gathered(arrivals: &[usize], max_items: usize, longest: Duration) -> usize {
         let (to, mut receiver) = channel(1024);
         let mut batch = vec![()];

@@ -8,31 +8,31 @@ use std::{sync::LazyLock, time::Duration};
 
 use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram, histogram};
 
-/// Every counter and distribution of this crate. Times are seconds.
+/// Every counter and histogram of this crate. Durations are in seconds.
 pub(crate) struct RaftInstruments {
-    /// One sync of the log.
+    /// Duration of one sync of the log.
     pub(crate) log_sync: Histogram,
     /// Appends that one sync made durable.
     pub(crate) log_sync_appends: Histogram,
     /// Entries appended to the log.
     pub(crate) log_entries: Counter,
-    /// One batch of entries applied, waiting for the log's sync not included.
+    /// Time to apply one batch of entries, excluding the wait for the log's sync.
     pub(crate) apply: Histogram,
     /// Entries in one applied batch.
     pub(crate) apply_entries: Histogram,
-    /// From proposal to applied, of proposals that were.
+    /// Time from a proposal until it is applied, for successful proposals.
     pub(crate) commit: Histogram,
-    /// From sending a command to the leader to its outcome, of commands that got one.
+    /// Time from forwarding a command to the leader until its outcome arrives.
     pub(crate) forwarded_command: Histogram,
-    /// Commands sent to the leader that got no outcome.
+    /// Forwarded commands whose outcome did not arrive.
     pub(crate) forwarded_command_failed: Counter,
     /// Probes of this node's own quorum.
     pub(crate) quorum_probe: ReadIndexInstruments,
-    /// Questions to the leader.
+    /// Read index requests to the leader.
     pub(crate) leader_probe: ReadIndexInstruments,
     /// Proposals refused because too much is in flight.
     pub(crate) rejected_busy: Counter,
-    /// Proposals refused because the disk has no room.
+    /// Proposals refused because the disk is full.
     pub(crate) rejected_disk_full: Counter,
     /// Proposals refused because the entry is too large.
     pub(crate) rejected_too_large: Counter,
@@ -42,13 +42,13 @@ pub(crate) struct RaftInstruments {
     pub(crate) became_leader: Counter,
     /// Times this node began to follow a leader.
     pub(crate) became_follower: Counter,
-    /// Times no leader was known any more.
+    /// Times this node lost its leader.
     pub(crate) lost_leader: Counter,
-    /// How long ago the quorum last answered this leader; sampled.
+    /// Sampled time since the quorum last responded to this leader.
     pub(crate) leader_contact: Histogram,
 }
 
-/// One kind of read-index question.
+/// The metrics of one kind of read index probe.
 pub(crate) struct ReadIndexInstruments {
     pub(crate) duration: Histogram,
     /// Readers that one probe served.
@@ -62,12 +62,12 @@ pub(crate) fn instruments() -> &'static RaftInstruments {
     &INSTRUMENTS
 }
 
-/// Seconds of `time`.
+/// Converts `time` to seconds for a histogram.
 pub(crate) fn seconds(time: Duration) -> f64 {
     time.as_secs_f64()
 }
 
-/// For a distribution; exact up to 2^32.
+/// Converts a count for a histogram; exact up to 2^32.
 pub(crate) fn count_as_f64(number: usize) -> f64 {
     u32::try_from(number).map_or(f64::MAX, f64::from)
 }

@@ -1,7 +1,6 @@
 //! Clock, network, blocking threads and randomness: tokio's and the kernel's.
 //!
-//! The simulation compiles `simulated/` in place of this file, so the replacement costs the server nothing. Code that gets these
-//! things elsewhere makes simulated runs unrepeatable, which a test notices.
+//! The simulation compiles `simulated/` in place of this file, so the replacement costs the server nothing. Code that bypasses this module makes simulated runs unrepeatable, which a test detects.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -36,12 +35,12 @@ pub(crate) fn spawn_file_io<T: Send + 'static>(
     spawn_blocking(move || Handle::current().block_on(work))
 }
 
-/// Marks a task that calls openraft; only the simulation has a seed to give it.
+/// Marks a task that calls openraft. Only the simulation seeds it; here it is returned unchanged.
 pub(crate) fn seeded<F: Future>(task: F) -> F {
     task
 }
 
-/// For jitter, not for secrets.
+/// A random number for jitter; not suitable for secrets.
 pub(crate) fn random() -> u64 {
     RandomState::new().hash_one(())
 }

@@ -1,9 +1,8 @@
 //! Spawns and supervises the node's background tasks.
 //!
 //! Invariants
-//! - A task that the node cannot do without and that panics ends the node, with its name: a node that goes on without
-//!   watching its disk, following its role or accepting peers looks well and is not.
-//! - All end when the node closes, and closing waits for them.
+//! - A panic in a critical task is a fatal error that names the task. A node that continued without watching its disk, tracking its role or accepting peers would only appear healthy.
+//! - All tasks are cancelled when the node shuts down, and shutdown waits for them.
 
 use std::panic::AssertUnwindSafe;
 
@@ -13,7 +12,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::runtime::seeded;
 
-/// Shared by all that start tasks.
+/// Spawns tasks and records their failure. Clones share it.
 #[derive(Clone, Default)]
 pub(crate) struct TaskSupervisor {
     pub(crate) tracker: TaskTracker,
@@ -22,7 +21,7 @@ pub(crate) struct TaskSupervisor {
 }
 
 impl TaskSupervisor {
-    /// Runs a task that the node needs as long as it lives.
+    /// Spawns a task whose panic is fatal to the node.
     pub(crate) fn spawn_critical(
         &self,
         name: &'static str,
@@ -40,28 +39,28 @@ impl TaskSupervisor {
         } = self.clone();
         tracker.spawn(async move {
             let guarded = AssertUnwindSafe(seeded(task)).catch_unwind();
-            // The panic's own text went to standard error.
+            // The panic message has already gone to standard error.
             if let Some(Err(_panic)) = closing.run_until_cancelled(guarded).await {
                 failure.send_replace(Some(format!("the task `{name}` panicked")));
             }
         });
     }
 
-    /// Runs a task about one connection, which is all that it can harm.
+    /// Spawns a task for one connection. Its panic affects only that connection.
     pub(crate) fn spawn_connection(&self, task: impl Future<Output = ()> + Send + 'static) {
         let closing = self.closing.clone();
         self.tracker
             .spawn(async move { closing.run_until_cancelled(seeded(task)).await });
     }
 
-    /// Ends the node, as the panic of a critical task would.
+    /// Reports a fatal error, as the panic of a critical task would. Ignored during shutdown.
     pub(crate) fn fail(&self, reason: String) {
         if !self.closing.is_cancelled() {
             self.failure.send_replace(Some(reason));
         }
     }
 
-    /// What has become of a critical task, now and later.
+    /// Watches for the reason of a fatal error.
     pub(crate) fn failure(&self) -> watch::Receiver<Option<String>> {
         self.failure.subscribe()
     }

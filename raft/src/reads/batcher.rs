@@ -1,10 +1,10 @@
 //! Batched read indexes: however many readers there are, one probe at a time.
 //!
-//! In: readers. Out: a log index that covers every write acknowledged before the reader came.
+//! In: readers. Out: a log index that covers every write acknowledged before the reader arrived.
 //!
 //! Invariants
-//! - A reader is answered by a probe that *began* after it came; one that arrives during a probe joins the next.
-//! - Waiting readers are bounded.
+//! - A reader is served by a probe that *began* after it arrived; one that arrives during a probe joins the next.
+//! - The number of waiting readers is bounded.
 //!
 //! Source: Ongaro's dissertation §6.4.
 
@@ -22,16 +22,16 @@ use crate::process::{
     tasks::TaskSupervisor,
 };
 
-/// Readers that may wait, and as many again whom a probe is for; more get `NoQuorum`.
+/// Maximum number of queued readers, and of readers in one probe. Further readers get `NoQuorum`.
 const MAX_WAITING_READERS: usize = 65_536;
 
-/// Why there is no index now. Trying again is right for all but `Fatal`.
+/// Why no read index is available. All but `Fatal` may be retried.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReadIndexError {
-    /// No leader is known, or the one that was asked does not lead.
+    /// No leader is known, or the queried node is not the leader.
     #[error("no leader")]
     NoLeader,
-    /// The leader was not confirmed by a quorum in time, or does not answer.
+    /// The leader was not confirmed by a quorum in time, or does not respond.
     #[error("timed out waiting for a quorum")]
     NoQuorum,
     /// Raft has stopped.
@@ -41,12 +41,12 @@ pub(crate) enum ReadIndexError {
 
 type ReadIndexResult = Result<u64, ReadIndexError>;
 
-/// Joins readers into probes.
+/// Batches readers into probes.
 #[derive(Clone)]
 pub(crate) struct ReadBatcher(mpsc::Sender<oneshot::Sender<ReadIndexResult>>);
 
 impl ReadBatcher {
-    /// Starts the task that runs `probe`, each at most `limit`.
+    /// Spawns the task that runs `probe` for each batch, with a timeout of `probe_timeout`.
     pub(crate) fn spawn<F>(
         probe: impl Fn() -> F + Send + Sync + 'static,
         probe_timeout: Duration,
@@ -79,13 +79,14 @@ async fn run<F>(
 {
     let mut batch = Vec::new();
     while readers.recv_many(&mut batch, MAX_WAITING_READERS).await > 0 {
-        // Requests that have arrived, and only wait for a thread, join this probe.
+        // Requests that have arrived but are not yet scheduled join this probe.
         gather(&mut readers, &mut batch, MAX_WAITING_READERS).await;
-        // Some may have given up.
+        // Some readers may have given up.
         batch.retain(|reader| !reader.is_closed());
         if batch.is_empty() {
             continue;
         }
+
         let started_at = Instant::now();
         let result = timeout(probe_timeout, probe())
             .await
@@ -97,6 +98,7 @@ async fn run<F>(
             }
             Err(_) => metrics.failed.increment(1),
         }
+
         for reader in batch.drain(..) {
             // The reader may have given up.
             drop(reader.send(result.clone()));
@@ -117,11 +119,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_reader_that_comes_during_a_probe_gets_the_next_one() {
-        let (probes, go) = (Arc::new(AtomicU64::new(0)), Arc::new(Notify::new()));
-        let (theirs, wait) = (Arc::clone(&probes), Arc::clone(&go));
+        let probes = Arc::new(AtomicU64::new(0));
+        let go = Arc::new(Notify::new());
+        let probe_count = Arc::clone(&probes);
+        let wait = Arc::clone(&go);
         let batcher = ReadBatcher::spawn(
             move || {
-                let number = theirs.fetch_add(1, Ordering::SeqCst) + 1;
+                let number = probe_count.fetch_add(1, Ordering::SeqCst) + 1;
                 let wait = Arc::clone(&wait);
                 async move {
                     wait.notified().await;

@@ -1,21 +1,15 @@
-//! Read indexes from votes: a leader that a quorum of voters still stands by knows everything that was acknowledged.
+//! Read indexes from votes: a leader that still holds the votes of a quorum knows every acknowledged write.
 //!
-//! In: a reader that waits, on this node or on a follower. Out: a log index that covers every write acknowledged, and every
-//! state read, before the reader came; or nothing, and openraft has to find one by a round of heartbeats to all.
+//! In: a waiting reader, on this node or on a follower. Out: a log index that covers every write acknowledged, and every state read, before the reader arrived; or nothing, in which case openraft finds one with a round of heartbeats to all members.
 //!
-//! Why it holds. A node's vote only ever rises. A node elected above this leader before the reader came got votes from a
-//! quorum, one of which is in the quorum that is looked at here after the reader came; so that one's vote would be higher. (The two
-//! quorums share a voter even when the membership has just changed: each change waits until the one before is committed, and
-//! openraft's metrics, where the voters are looked up, are at most one behind.) Hence only this leader, and those before it, had
-//! anything acknowledged or applied.
+//! Why this is correct: a node's vote never decreases. A newer leader that was elected before the reader arrived got the votes of a quorum. One of those voters is also in the quorum that is queried here after the reader arrived, so its vote would be higher. (The two quorums share a voter even if the membership has just changed: each change waits until the previous one is committed, and openraft's metrics, from which the voters are read, are at most one change behind.) Hence only this leader and its predecessors have acknowledged or applied anything.
 //!
 //! Invariants
-//! - A vote is taken from the log, where it is before anyone is told of it; never from the metrics, which lag behind.
+//! - A vote is read from the log, where it is saved before any node learns of it; never from the metrics, which lag behind.
 //! - Only a leader elected in this process counts: one that has restarted may have forgotten what it had committed.
-//! - The index covers all that anybody can have been shown: here, from the moment before it can be read; elsewhere, what this node has
-//!   told others is committed. Its own first entry, and with it all of its predecessors', is applied.
+//! - The index covers everything that any client can have seen: on this node, an entry from just before it becomes readable; on other nodes, every commit index that this node has announced. The leader's own first entry is applied, and with it all entries of its predecessors.
 //!
-//! Source: Ongaro's dissertation §6.4; instead of exchanging a heartbeat, that a voter has not moved on is asked directly.
+//! Source: Ongaro's dissertation §6.4; instead of exchanging a heartbeat, the leader queries a voter directly for its vote.
 
 use std::{
     collections::BTreeSet,
@@ -40,12 +34,12 @@ use crate::{
     types::{LeaderId, LogId, proto::VoteProto},
 };
 
-/// After this part of the patience a further voter is asked: longer than an answer takes, unless something is wrong.
+/// One more voter is queried after this fraction of the probe timeout, which is longer than a normal response takes.
 const HEDGE_DELAY_DIVISOR: u32 = 8;
-/// Every so many probes one voter more than needed is asked.
+/// Once in this many probes, one more voter than necessary is queried.
 const EXTRA_VOTER_PROBE_INTERVAL: u32 = 256;
 
-/// What a leader can be confirmed by.
+/// Confirms with the voters that this node is still the leader.
 #[derive(Clone)]
 pub(crate) struct LeadershipConfirmer(Arc<ConfirmerInner>);
 
@@ -55,23 +49,23 @@ struct ConfirmerInner {
     log: LogStore,
     state: Arc<RaftState>,
     links: Option<Arc<PeerLinks>>,
-    /// How long the voters that are asked may take.
+    /// How long the queried voters may take to respond.
     probe_timeout: Duration,
-    /// The voters of the last quorum, in the order of their answers.
+    /// The voters of the last quorum, in the order of their responses.
     fastest_voters: Mutex<Vec<u64>>,
     probe_count: AtomicU32,
 }
 
-/// A leader's index, good if a quorum of `voters` stands by `vote`.
+/// A leader's read index, valid if a quorum of `voters` still holds `vote`.
 struct LeadershipClaim {
     vote: LeaderId,
     index: u64,
-    /// Voters of the newest membership, and those of the one before as long as it counts too.
+    /// The voters of the newest membership: one set, or two during a joint configuration.
     voters: Vec<BTreeSet<u64>>,
 }
 
 impl LeadershipClaim {
-    /// Returns a claim if openraft reports this node as leader under `vote` and it has applied an entry of that term. Everything up to `shown` may have been seen.
+    /// Returns a claim if openraft reports this node as leader under `vote` and it has applied an entry of that term. Clients may have seen everything up to `visible_index`.
     fn new(
         vote: LeaderId,
         leading_as: Option<LeaderId>,
@@ -79,8 +73,11 @@ impl LeadershipClaim {
         visible_index: u64,
         voters: Vec<BTreeSet<u64>>,
     ) -> Option<Self> {
-        // After a restart the vote is still there, and the leader is not.
-        let applied = applied.filter(|id| leading_as == Some(vote) && id.leader_id == vote)?;
+        // After a restart the vote is still stored, but the node is no longer the leader.
+        if leading_as != Some(vote) {
+            return None;
+        }
+        let applied = applied.filter(|id| id.leader_id == vote)?;
         Some(Self {
             vote,
             index: applied.index.max(visible_index),
@@ -120,43 +117,43 @@ impl LeadershipConfirmer {
         }))
     }
 
-    /// This node's vote, now.
+    /// This node's current vote.
     pub(crate) fn vote(&self) -> Option<VoteProto> {
         self.0.log.vote().as_ref().map(VoteProto::from)
     }
 
-    /// The index, if that voter `id`, another node, stands by `vote` proves it. `id` said so after the reader came.
+    /// The read index, if the `vote` of another node `id` and this node's own are a quorum for this leader. `id` must have sent `vote` after the reader arrived.
     pub(crate) fn confirm_with_vote(&self, id: u64, vote: LeaderId) -> Option<u64> {
         let claim = self.claim().filter(|claim| claim.vote == vote)?;
         let confirmed = BTreeSet::from([self.0.raft_id, id]);
         claim.is_proven_by(&confirmed).then_some(claim.index)
     }
 
-    /// The index, after asking as many voters as are needed; `None` as well when too few of them answer in time.
+    /// The read index, after querying as many voters as needed. `None` if this node is not a ready leader, or too few voters confirm it in time.
     pub(crate) async fn confirm_with_quorum(&self) -> Option<u64> {
         let claim = self.claim()?;
         let proven = timeout(self.0.probe_timeout, self.poll_voters(&claim)).await;
         (proven == Ok(true)).then_some(claim.index)
     }
 
-    /// Whether enough voters stand by the claim's vote. Asks the quickest of the last time, and further ones when an answer is of no
-    /// use or takes long.
+    /// Whether a quorum still holds the claim's vote. Queries the voters that were fastest last time, and further ones if a response is negative or slow.
     async fn poll_voters(&self, claim: &LeadershipClaim) -> bool {
         let mut confirmed = BTreeSet::from([self.0.raft_id]);
-        // Those asked of whom nothing is known yet are in it too.
+        // Also includes the voters that were queried and have not responded yet.
         let mut confirmed_or_pending = confirmed.clone();
         let mut others = self.voters_fastest_first(claim).into_iter();
-        // All that have not refused.
         let mut not_refused: BTreeSet<u64> = others.clone().collect();
         not_refused.insert(self.0.raft_id);
         let mut fastest = Vec::new();
         let mut responses = FuturesUnordered::new();
-        // Now and then one more than is needed: it may have become quicker.
+
+        // Occasionally query one more voter than needed, since it may have become faster.
         let probe = self.0.probe_count.fetch_add(1, Ordering::Relaxed);
         let poll_extra_voter = probe.is_multiple_of(EXTRA_VOTER_PROBE_INTERVAL);
         if poll_extra_voter && let Some(id) = others.next_back() {
             responses.push(self.is_vote_unchanged(id, claim.vote));
         }
+
         loop {
             if claim.is_proven_by(&confirmed) {
                 if !fastest.is_empty() {
@@ -164,12 +161,14 @@ impl LeadershipConfirmer {
                 }
                 return true;
             }
+
             while !claim.is_proven_by(&confirmed_or_pending)
                 && let Some(id) = others.next()
             {
                 confirmed_or_pending.insert(id);
                 responses.push(self.is_vote_unchanged(id, claim.vote));
             }
+
             tokio::select! {
                 biased;
                 response = responses.next() => match response {
@@ -196,7 +195,7 @@ impl LeadershipConfirmer {
         }
     }
 
-    /// Whether voter `id` has voted for nobody else since.
+    /// Queries whether voter `id` still holds `vote`. Returns `id` with the result.
     async fn is_vote_unchanged(&self, id: u64, vote: LeaderId) -> (u64, bool) {
         let Some(links) = &self.0.links else {
             return (id, false);
@@ -205,12 +204,15 @@ impl LeadershipConfirmer {
         let response = link
             .call(PeerCall::Standing(true), self.0.probe_timeout)
             .await;
-        // Anything else: it has moved on, or is of a version that does not know the question.
-        let is_unchanged = matches!(response, Ok(PeerReply::Standing(peer_vote)) if LeaderId::from(peer_vote) == vote);
+        // Any other result means that the voter has a different vote, is unreachable, or runs a version that does not know this call.
+        let is_unchanged = matches!(
+            response,
+            Ok(PeerReply::Standing(peer_vote)) if LeaderId::from(peer_vote) == vote
+        );
         (id, is_unchanged)
     }
 
-    /// The other voters, those to ask first in front.
+    /// The other voters, in the order in which to query them.
     fn voters_fastest_first(&self, claim: &LeadershipClaim) -> Vec<u64> {
         let mut others: BTreeSet<u64> = claim.voters.iter().flatten().copied().collect();
         others.remove(&self.0.raft_id);
@@ -220,7 +222,7 @@ impl LeadershipConfirmer {
         order
     }
 
-    /// What this node knows as a leader; `None`: it does not lead, or has not applied an entry of its own yet.
+    /// This node's claim to be the leader; `None` if it is not the leader, or has not yet applied an entry of its own term.
     fn claim(&self) -> Option<LeadershipClaim> {
         let inner = &*self.0;
         let vote = inner.log.vote()?.leader_id;
@@ -259,9 +261,9 @@ mod tests {
             (own, Some(own), Some(log_id(3, 1, 7)), 0, Some(7)),
             // A reader may have seen more, here or on a follower.
             (own, Some(own), Some(log_id(3, 1, 7)), 9, Some(9)),
-            // Restarted: the vote is its own still.
+            // After a restart the node still has its own vote.
             (own, None, Some(log_id(3, 1, 7)), 9, None),
-            // What openraft says of itself lags behind its vote, for another or for itself again.
+            // openraft's metrics lag behind a newer vote, for another node or for this one.
             (leader(4, 2), Some(own), Some(log_id(3, 1, 7)), 0, None),
             (leader(4, 1), Some(own), Some(log_id(3, 1, 7)), 0, None),
             // Entries of former leaders may be missing, its own included.
@@ -295,7 +297,7 @@ mod tests {
             (sets(&[&[1, 2]]), vec![1], false),
             (sets(&[&[1, 2, 3]]), vec![1], false),
             (sets(&[&[1, 2, 3]]), vec![1, 3], true),
-            // A learner counts for nothing.
+            // A learner does not count.
             (sets(&[&[1, 2, 3]]), vec![1, 4], false),
             (sets(&[&[1, 2, 3, 4]]), vec![1, 2], false),
             (sets(&[&[1, 2, 3, 4, 5]]), vec![1, 4, 5], true),

@@ -1,10 +1,9 @@
-//! Reads of this node's state for callers that must not be held up: the disk is waited for on other threads.
+//! Reads of this node's state for async callers: disk reads run on other threads.
 //!
 //! Invariants
-//! - A row that is kept in memory is read at once, on the caller's thread. None of the callers' threads ever waits for the disk, or
-//!   steps over keys without number.
-//! - A disk that hangs holds as many threads as [`DiskReadPool`] have, and no more.
-//! - Walks, which may take seconds, leave most of these threads to others.
+//! - A cached row is read at once, on the caller's thread. A caller's thread never waits for the disk, or iterates over an unbounded number of keys.
+//! - A hung disk blocks at most the threads of the [`DiskReadPool`].
+//! - Walks, which may take seconds, leave most of these threads to other reads.
 
 use std::{io, ops::ControlFlow, sync::Arc};
 
@@ -17,10 +16,10 @@ use crate::{
     types::{command::Applied, error::StateError},
 };
 
-/// At a time; a quarter of the readers.
+/// A quarter of the pool's readers.
 const MAX_CONCURRENT_WALKS: usize = 8;
 
-/// The state, and who reads it from the disk.
+/// Reads the state from its cache, or from the disk on a thread pool.
 pub(crate) struct LocalStateReader {
     state: Arc<RaftState>,
     pool: DiskReadPool,
@@ -89,7 +88,8 @@ impl LocalStateReader {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<Bytes>, StateError> {
-        let (prefix, after) = (prefix.to_vec(), after.map(<[u8]>::to_vec));
+        let prefix = prefix.to_vec();
+        let after = after.map(<[u8]>::to_vec);
         self.scan_on_pool(move |state| state.keys_at(restores, &prefix, after.as_deref(), limit))
             .await
     }
@@ -105,14 +105,14 @@ impl LocalStateReader {
         let permit = permit.map_err(io::Error::other)?;
         let prefix = prefix.to_vec();
         self.scan_on_pool(move |state| {
-            // Until it ends, also when nobody waits for it any more.
+            // Held until the walk ends, even if the caller has stopped waiting.
             let _permit = permit;
             state.walk_at(restores, &prefix, visit)
         })
         .await
     }
 
-    /// Steps over keys on another thread.
+    /// Runs a read that iterates over keys on the pool.
     async fn scan_on_pool<T: Send + 'static>(
         &self,
         scan: impl FnOnce(&RaftState) -> Result<T, StateError> + Send + 'static,
@@ -122,7 +122,7 @@ impl LocalStateReader {
         scanned.unwrap_or_else(|error| Err(io::Error::other(error).into()))
     }
 
-    /// Reads on another thread.
+    /// Runs a point read on the pool.
     async fn read_on_pool<T: Send + 'static>(
         &self,
         read: impl FnOnce(&RaftState) -> Result<T, StateError> + Send + 'static,
@@ -149,7 +149,7 @@ mod tests {
         types::command::{Command, Op},
     };
 
-    /// Nothing of what is written while it is in flight.
+    /// A walk does not see writes that are applied while it runs.
     #[tokio::test]
     async fn a_walk_sees_one_moment() {
         let dir = tempfile::tempdir().unwrap();
@@ -160,7 +160,7 @@ mod tests {
         let (go_on, gone_on) = std::sync::mpsc::channel::<()>();
         let visit = move |key: &[u8]| {
             seen.send(key.to_vec()).unwrap();
-            // Held up at the first key.
+            // Blocks at the first key.
             let _ = gone_on.recv();
             ControlFlow::Continue(None)
         };
@@ -234,7 +234,7 @@ mod tests {
         append(&stores.log, vec![put(0, "a"), put(1, "b")]).await;
         apply(&stores, vec![put(0, "a"), put(1, "b")]).await;
         let reads = LocalStateReader::new(stores.state());
-        // With every reader held up, as by a disk that hangs.
+        // Every reader is blocked, as by a hung disk.
         let held = hold(&reads.pool).await;
         assert!(reads.get_at(0, b"a").now_or_never().is_none());
         assert!(reads.mod_index(b"b").now_or_never().is_none());
@@ -245,7 +245,7 @@ mod tests {
         assert_eq!(reads.mod_index(b"b").await.unwrap(), Some(1));
         assert_eq!(reads.get_at(0, b"c").await.unwrap(), None);
         assert_eq!(reads.keys_at(0, b"", None, 9).await.unwrap(), ["a", "b"]);
-        // In memory from now on.
+        // Cached from now on.
         assert!(reads.get_at(0, b"a").now_or_never().is_some());
         assert!(reads.mod_index(b"b").now_or_never().is_some());
         let other = reads.get_at(1, b"a").await;

@@ -24,13 +24,13 @@ use crate::{
     types::LeaderId,
 };
 
-/// Finds read indexes, for this node and for followers that ask it.
+/// Determines read indexes, for this node and for followers that request one.
 pub(crate) struct ReadIndex {
     cluster: ClusterHandle,
     confirmer: LeadershipConfirmer,
-    /// Asks this node's own quorum.
+    /// Probes this node's own quorum.
     leader_reads: ReadBatcher,
-    /// Asks the leader.
+    /// Queries the leader.
     follower_reads: ReadBatcher,
 }
 
@@ -57,15 +57,19 @@ impl ReadIndex {
             timing.heartbeat,
         );
         let probe_timeout = timing.election_max;
-        let (leader_core, probe_confirmer) = (core.clone(), confirmer.clone());
+
+        let leader_core = core.clone();
+        let probe_confirmer = confirmer.clone();
         let leader_reads = ReadBatcher::spawn(
             move || probe_quorum(leader_core.clone(), probe_confirmer.clone()),
             probe_timeout,
             &instruments().quorum_probe,
             tasks,
         );
-        let (follower_core, probe_confirmer, probe_links) =
-            (core.clone(), confirmer.clone(), links.clone());
+
+        let follower_core = core.clone();
+        let probe_confirmer = confirmer.clone();
+        let probe_links = links.clone();
         let follower_reads = ReadBatcher::spawn(
             move || {
                 fetch_from_leader(
@@ -79,6 +83,7 @@ impl ReadIndex {
             &instruments().leader_probe,
             tasks,
         );
+
         Self {
             cluster,
             confirmer,
@@ -96,7 +101,7 @@ impl ReadIndex {
         }
     }
 
-    /// `vote`: that of the node that asks.
+    /// Handles a read index request from node `from`, whose current vote is `vote`.
     pub(crate) async fn handle_read_index(&self, from: u64, vote: LeaderId) -> PeerReply {
         if let Some(index) = self.confirmer.confirm_with_vote(from, vote) {
             return PeerReply::ReadIndex(index);
@@ -149,7 +154,7 @@ async fn fetch_from_leader(
         let metrics = metrics.borrow_watched();
         (metrics.id, metrics.current_leader)
     };
-    // After a restart openraft may still name this node, whose own word would count for nothing.
+    // After a restart openraft may still name this node as the leader, which proves nothing.
     let leader = leader.filter(|leader| *leader != own_id);
     let (Some(links), Some(leader)) = (links, leader) else {
         return Err(ReadIndexError::NoLeader);

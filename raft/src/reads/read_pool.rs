@@ -1,16 +1,12 @@
 //! A thread pool for disk reads, so that async callers never block.
 //!
-//! In: work that blocks. Out: what comes of it, in the caller's task.
+//! In: blocking work. Out: its result, in the caller's task.
 //!
-//! Handing work to a thread and waking it costs more than a read of what the kernel has cached. So as long as reads are quick, one
-//! reader takes whatever has come together. Once they are slow every read has a reader of its own; and when the one reader is
-//! held up by a disk that hangs, those that wait have others begin, twice as many every millisecond. A scan may take long on any disk,
-//! so nothing waits behind one.
+//! Passing work to a thread and waking it costs more than a read from the page cache. So while reads are fast, one reader processes all queued work. Once they are slow, every read gets a reader of its own. If the single reader is blocked by a hung disk, the waiting callers start more readers, doubling their number every millisecond. A scan may be slow on any disk, so no work queues behind one.
 //!
 //! Invariants
-//! - At most [`MAX_READERS`] run. Work that is not waited for any more, and has not begun, is gone at once, so that no more is here
-//!   than there are callers; what has begun keeps its reader until it ends.
-//! - While work waits, all readers that there may be are busy, or its caller looks after it.
+//! - At most [`MAX_READERS`] run. Queued work is removed as soon as its caller stops waiting, so the queue is never longer than the number of callers. Work that has started keeps its reader until it finishes.
+//! - While work is queued, either the maximum number of readers is busy, or its caller keeps starting more.
 
 use std::{
     collections::VecDeque,
@@ -26,11 +22,11 @@ use crate::process::{
     runtime::{Instant, spawn_blocking},
 };
 
-/// As many as a disk needs to be at its fastest.
+/// Enough concurrent reads to saturate a disk.
 const MAX_READERS: usize = 32;
-/// Work that has not begun after this time has other readers begin.
+/// More readers are started if work is still queued after this time.
 const SCALE_UP_DELAY: Duration = Duration::from_millis(1);
-/// A read that takes this long has waited for a disk; one of what the kernel has cached takes a tenth.
+/// A read that takes this long has waited for the disk; one from the page cache takes a tenth of it.
 const SLOW_READ_THRESHOLD: Duration = Duration::from_micros(100);
 
 /// The work panicked, or the runtime is shutting down.
@@ -38,19 +34,20 @@ const SLOW_READ_THRESHOLD: Duration = Duration::from_micros(100);
 #[error("a disk read was aborted")]
 pub(crate) struct ReadAbortedError;
 
-/// Clones share the threads.
+/// Runs blocking reads on a bounded number of threads. Clones share the threads.
 #[derive(Clone)]
 pub(crate) struct DiskReadPool(Arc<Mutex<DiskReadQueue>>);
 
 struct DiskReadQueue {
-    /// By number, ascending.
+    /// Ordered by ascending job ID.
     waiting: VecDeque<(u64, DiskReadJob)>,
     next_job_id: u64,
     running: usize,
-    /// When a reader last took work, and when readers last began because work had waited.
+    /// When a reader last took a job.
     last_dequeued_at: Instant,
+    /// When readers were last started because work had waited.
     last_scaled_up_at: Instant,
-    /// How long the work took lately: each counts an eighth.
+    /// Moving average of job durations, in which each new job has a weight of 1/8.
     average_duration: Duration,
     /// Each scan holds a clone while it waits or runs.
     scan_refcount: Arc<()>,
@@ -59,7 +56,7 @@ struct DiskReadQueue {
 type DiskReadJob = Box<dyn FnOnce() + Send>;
 
 impl DiskReadQueue {
-    /// Counts up to `wanted` more readers in; the caller has so many begin.
+    /// Counts up to `requested` more readers as running, and returns how many the caller must spawn.
     fn admit(&mut self, requested: usize) -> usize {
         let admitted = requested
             .min(self.waiting.len())
@@ -69,7 +66,7 @@ impl DiskReadQueue {
     }
 
     fn record_duration(&mut self, duration: Duration) {
-        // One that was pushed off its processor says nothing about the disk.
+        // Capped, because a preempted thread says nothing about the disk.
         self.average_duration =
             (7 * self.average_duration + duration.min(4 * SLOW_READ_THRESHOLD)) / 8;
     }
@@ -93,17 +90,17 @@ impl DiskReadPool {
         })))
     }
 
-    /// What `work` gives, done by one of the threads.
+    /// Runs `work` on one of the threads, and returns its result.
     ///
     /// # Errors
-    /// When it panicked.
+    /// If it panicked.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ReadAbortedError> {
         let (sender, mut result) = oneshot::channel();
         let queued = self.enqueue(Box::new(move || {
-            // Nobody may be waiting any more.
+            // The caller may have stopped waiting.
             let _ = sender.send(work());
         }));
         loop {
@@ -116,10 +113,10 @@ impl DiskReadPool {
         }
     }
 
-    /// As [`DiskReadPool::run`], for work that steps over many keys.
+    /// As [`DiskReadPool::run`], for work that iterates over many keys.
     ///
     /// # Errors
-    /// When it panicked.
+    /// If it panicked.
     pub(crate) async fn scan<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -137,7 +134,7 @@ impl DiskReadPool {
         let job_id = queue.next_job_id;
         queue.next_job_id += 1;
         queue.waiting.push_back((job_id, work));
-        // Nobody who runs would come to it soon.
+        // Start a reader if none of the running ones would reach this job soon.
         let scans = Arc::strong_count(&queue.scan_refcount) - 1;
         let needs_own_reader = queue.running <= scans
             || queue.average_duration > SLOW_READ_THRESHOLD
@@ -149,13 +146,13 @@ impl DiskReadPool {
         queued
     }
 
-    /// The readers have been counted.
+    /// Spawns readers that [`DiskReadQueue::admit`] has already counted.
     fn spawn_readers(&self, count: usize) {
         let reader = || DiskReadWorker {
             queue: Arc::clone(&self.0),
             is_counted: true,
         };
-        // All are there before the first begins: should there be no thread for one, the others count themselves out.
+        // Create all workers before spawning any: if one gets no thread, dropping the others corrects the count.
         let workers: Vec<_> = std::iter::repeat_with(reader).take(count).collect();
         for reader in workers {
             spawn_blocking(move || reader.run());
@@ -163,7 +160,7 @@ impl DiskReadPool {
     }
 }
 
-/// A caller's place in the queue, which it leaves when it goes.
+/// A job in the queue. Dropping this removes the job, unless it has started.
 struct QueuedRead<'a> {
     pool: &'a DiskReadPool,
     job_id: u64,
@@ -171,14 +168,14 @@ struct QueuedRead<'a> {
 
 #[derive(PartialEq, Eq)]
 enum QueuedReadState {
-    /// To be looked after again.
+    /// The caller must call `scale_up` again.
     Waiting,
-    /// It has begun, or will when any reader is free: there cannot be more.
+    /// The job has started, or the maximum number of readers is running and one will take it.
     Guaranteed,
 }
 
 impl QueuedRead<'_> {
-    /// Twice as many readers run if the work still waits and none have begun for a while.
+    /// Doubles the number of readers if the job is still queued and none were started recently.
     fn scale_up(&self) -> QueuedReadState {
         let mut queue = lock(&self.pool.0);
         if queue.position_of(self.job_id).is_none() {
@@ -207,12 +204,12 @@ impl Drop for QueuedRead<'_> {
         let position = queue.position_of(self.job_id);
         let cancelled = position.and_then(|position| queue.waiting.remove(position));
         drop(queue);
-        // What the work holds goes without the lock.
+        // Drop the job's captured values outside the lock.
         drop(cancelled);
     }
 }
 
-/// One that is counted; it need not have a thread yet.
+/// A reader that is counted as running, although it may not have a thread yet.
 struct DiskReadWorker {
     queue: Arc<Mutex<DiskReadQueue>>,
     is_counted: bool,
@@ -223,13 +220,13 @@ impl DiskReadWorker {
         let mut last_duration = None;
         while let Some(work) = self.next_job(last_duration) {
             let started_at = Instant::now();
-            // Its sender is dropped, which tells the caller; the panic's text went to standard error.
+            // A panic drops the job's sender, which notifies the caller. Its message has gone to standard error.
             let _ = std::panic::catch_unwind(AssertUnwindSafe(work));
             last_duration = Some(started_at.elapsed());
         }
     }
 
-    /// `None`: there is nothing, and from that very moment this reader does not count. `took`: how long the last work took.
+    /// Takes the next job, and records the duration of the previous one. If the queue is empty, this reader stops counting as running under the same lock.
     fn next_job(&mut self, last_duration: Option<Duration>) -> Option<DiskReadJob> {
         let mut queue = lock(&self.queue);
         if let Some(last_duration) = last_duration {
@@ -246,7 +243,7 @@ impl DiskReadWorker {
     }
 }
 
-/// Without a look at the queue only when the runtime shuts down before the reader has run.
+/// A worker is still counted here only if the runtime shut down before it ran.
 impl Drop for DiskReadWorker {
     fn drop(&mut self) {
         if self.is_counted {
@@ -263,7 +260,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Every reader there may be, held up as by a disk that hangs, until this is dropped.
+    /// Blocks the maximum number of readers, as a hung disk would, until dropped.
     pub(crate) struct Held(Vec<mpsc::Sender<()>>);
 
     pub(crate) async fn hold(readers: &DiskReadPool) -> Held {
@@ -292,7 +289,7 @@ pub(crate) mod tests {
         let (release, released) = mpsc::channel::<()>();
         let mut scan = std::pin::pin!(readers.scan(move || released.recv().is_err()));
         assert!((&mut scan).now_or_never().is_none());
-        // Nobody hurries this one, so it runs only if it gets a reader at once.
+        // No caller scales up for this job, so it runs only if it gets a reader at once.
         let (sender, done) = oneshot::channel();
         let _place = readers.enqueue(Box::new(move || sender.send(()).unwrap()));
         done.await.unwrap();
@@ -300,7 +297,7 @@ pub(crate) mod tests {
         assert!(scan.await.unwrap());
     }
 
-    /// However long this test is held up, no reader is taken for one that is.
+    /// Keeps readers from appearing stalled, however long the test itself is delayed.
     fn never_late(readers: &DiskReadPool) {
         lock(&readers.0).last_dequeued_at = Instant::now() + Duration::from_secs(60);
     }
@@ -316,7 +313,7 @@ pub(crate) mod tests {
         panic!("{} readers still run", running());
     }
 
-    /// Work that holds its reader up until what this returns second is dropped.
+    /// Returns a factory of jobs that block their reader until the returned sender is dropped.
     fn hanging() -> (impl Fn() -> DiskReadJob, mpsc::Sender<()>) {
         let (release, released) = mpsc::channel();
         let released = Arc::new(Mutex::new(released));
@@ -335,7 +332,8 @@ pub(crate) mod tests {
         let first = readers.run(move || released.recv().unwrap_err());
         let rest =
             join_all((0..100).map(|n| readers.run(move || (n, std::thread::current().id()))));
-        let (mut first, mut rest) = (Box::pin(first), Box::pin(rest));
+        let mut first = Box::pin(first);
+        let mut rest = Box::pin(rest);
         assert!((&mut first).now_or_never().is_none());
         assert!((&mut rest).now_or_never().is_none());
         assert_eq!(lock(&readers.0).running, 1);

@@ -4,7 +4,7 @@
 //! [`Epoch`] and starts; the others vote in that epoch when it connects to them, and catch up like any follower.
 //!
 //! Invariants
-//! - No entry is changed or removed here, and one entry id never has two contents, so Raft's log matching holds throughout.
+//! - No entry is changed or removed here, and one log ID never has two contents, so Raft's log matching holds throughout.
 //! - A node that reports its log does not run Raft, so the report stays true.
 //! - Nothing is written before the decision, and the file is removed last. After a crash the recovery is repeated.
 
@@ -61,9 +61,9 @@ pub fn applied_peers_file(dir: &Path) -> PathBuf {
     dir.join(LOG_DIR).join(APPLIED_PEERS_FILE)
 }
 
-/// How a valid file was dealt with.
+/// The action to take for a valid file.
 enum QuorumRecoveryDecision {
-    /// The operator has changed or removed it.
+    /// The operator has changed or removed the file.
     Reread,
     NotNeeded,
     FollowEpoch(Epoch),
@@ -71,10 +71,9 @@ enum QuorumRecoveryDecision {
 }
 
 impl Stores {
-    /// Carries out `raft/peers.json`, if there is one, and renames it to [`applied_peers_file`]. Call it before [`Raft::start`](crate::Raft::start).
+    /// Applies `raft/peers.json`, if there is one, and renames it to [`applied_peers_file`]. Call it before [`Raft::start`](crate::Raft::start).
     ///
-    /// While the file is invalid, or other listed nodes are awaited, it waits without changing anything, and gives `waiting` each
-    /// new reason. The file may be corrected or removed meanwhile. The future may be dropped.
+    /// While the file is invalid, or other listed nodes are awaited, it waits without changing anything, and calls `on_wait` with each new reason. The file may be corrected or removed meanwhile. The future may be dropped.
     ///
     /// # Errors
     /// When the log cannot be read or written, or the file cannot be removed.
@@ -95,6 +94,7 @@ impl Stores {
                 step_timeout: RaftTimeouts::new(options.multiplier).connect_step_timeout(),
             },
         };
+
         let mut last_reason = String::new();
         let mut on_wait = |reason: String| {
             if reason != last_reason {
@@ -102,18 +102,21 @@ impl Stores {
                 last_reason = reason;
             }
         };
+
         loop {
             let peers = match recovery.read_peers_file() {
                 Ok(None) => return Ok(()),
                 Ok(Some(peers)) => peers,
                 Err(reason) => {
                     on_wait(format!(
-                        "raft/peers.json is invalid, and nothing was changed: {reason}. Correct or remove the file"
+                        "raft/peers.json is invalid, and nothing was changed: {reason}. Correct or \
+                         remove the file"
                     ));
                     tokio::time::sleep(POLL_INTERVAL).await;
                     continue;
                 }
             };
+
             warn_about_peers_file(&peers, options);
             self.scrub_and_rebuild().await?;
             match recovery.decide(&peers, &mut on_wait).await? {
@@ -127,6 +130,7 @@ impl Stores {
                     recovery.begin_epoch(epoch, membership).await?
                 }
             }
+
             let applied = self.log.path().join(APPLIED_PEERS_FILE);
             return recovery.finish(std::fs::rename(&recovery.path, applied));
         }
@@ -135,7 +139,10 @@ impl Stores {
 
 fn warn_about_peers_file(peers: &PeersFile, options: &RaftOptions) {
     if !peers.ignored_fields.is_empty() {
-        tracing::warn!(fields = ?peers.ignored_fields, "raft/peers.json has unknown fields, which are ignored");
+        tracing::warn!(
+            fields = ?peers.ignored_fields,
+            "raft/peers.json has unknown fields, which are ignored"
+        );
     }
     let own_info = &options.me;
     let differs = |peer: &&PeersFileEntry| {
@@ -145,7 +152,8 @@ fn warn_about_peers_file(peers: &PeersFile, options: &RaftOptions) {
         tracing::warn!(
             listed = listed.address,
             cluster_addr = own_info.cluster_addr,
-            "this node's address in raft/peers.json differs from its cluster_addr, which applies once there is a leader"
+            "this node's address in raft/peers.json differs from its cluster_addr, which applies \
+             once there is a leader"
         );
     }
 }
@@ -167,9 +175,10 @@ impl QuorumRecovery<'_> {
         peers: &PeersFile,
         on_wait: &mut (impl FnMut(String) + Send),
     ) -> io::Result<QuorumRecoveryDecision> {
-        let (own_report, old_membership) =
-            (self.own_report(peers), self.newest_membership().await?);
+        let own_report = self.own_report(peers);
+        let old_membership = self.newest_membership().await?;
         let forked_peer = OnceLock::new();
+
         let rounds = async {
             let mut previous = None;
             while self
@@ -192,28 +201,31 @@ impl QuorumRecovery<'_> {
                         &listed,
                     ),
                 };
-                // A node that has not seen this one may be beginning right now. By the next round it reports that.
+
+                // A node that has not seen this one may be beginning an epoch right now. It reports that by the next round, so act only on a repeated result.
                 let is_repeated = previous.replace(step.clone()).as_ref() == Some(&step);
                 let reason = match step {
                     QuorumRecoveryStep::Wait(reason) => Some(reason),
                     QuorumRecoveryStep::NotNeeded => return Ok(QuorumRecoveryDecision::NotNeeded),
                     QuorumRecoveryStep::BeginEpoch { .. } if !is_repeated => None,
                     QuorumRecoveryStep::BeginEpoch {
-                        previous_epoch: after,
+                        previous_epoch,
                         membership,
                         committed,
                     } => match self.first_peer_with_missing_commit(&committed).await? {
                         None => {
                             return Ok(QuorumRecoveryDecision::BeginEpoch(
-                                after.next(random()),
+                                previous_epoch.next(random()),
                                 membership,
                             ));
                         }
                         Some(name) => Some(format!(
-                            "`{name}` has committed entries that are not in this node's log; list only one of the two"
+                            "`{name}` has committed entries that are not in this node's log; list \
+                             only one of the two"
                         )),
                     },
                 };
+
                 if let Some(reason) = reason {
                     on_wait(format!("recovery with raft/peers.json: {reason}"));
                 }
@@ -221,14 +233,16 @@ impl QuorumRecovery<'_> {
             }
             Ok(QuorumRecoveryDecision::Reread)
         };
+
         tokio::select! {
-            epoch = self.epoch_to_follow(peers, &own_report, &forked_peer) => Ok(QuorumRecoveryDecision::FollowEpoch(epoch)),
+            epoch = self.epoch_to_follow(peers, &own_report, &forked_peer) => {
+                Ok(QuorumRecoveryDecision::FollowEpoch(epoch))
+            }
             decision = rounds => decision,
         }
     }
 
-    /// Responds to inquiries until a listed node connects that is recovered and has what this node has committed. Sets `fork` to the
-    /// name of one that lacks it, and follows nobody from then on.
+    /// Responds to inquiries until a listed node connects that is recovered and has every entry that this node has committed. If such a node lacks one, its name is stored in `forked_peer`, and no epoch is followed from then on.
     async fn epoch_to_follow(
         &self,
         peers: &PeersFile,
@@ -239,7 +253,8 @@ impl QuorumRecovery<'_> {
             let accepts_epoch =
                 |epoch| may_follow(own_report, epoch) && forked_peer.get().is_none();
             let (from, epoch) = self.port.serve(own_report, accepts_epoch).await;
-            // At every address, because this node's log may not know that Raft id.
+
+            // Try every listed address, because this node's log may not know that Raft ID.
             let inquiries = peers.entries.iter().map(|peer| {
                 Box::pin(async move {
                     let report = self
@@ -254,6 +269,7 @@ impl QuorumRecovery<'_> {
                 // The other listed nodes are inquiring too.
                 _ = self.port.serve(own_report, |_| false) => continue,
             };
+
             if let Ok(((name, report), _)) = first_report
                 && report.is_running
                 && report.epoch == epoch.0
@@ -268,9 +284,10 @@ impl QuorumRecovery<'_> {
 
     fn own_report(&self, peers: &PeersFile) -> PeerRecoveryReport {
         let Stores { log, state, .. } = self.stores;
-        let members = peers.entries.iter();
-        let members =
-            members.map(|peer| (peer.name.as_str(), peer.address.as_str(), peer.is_voter));
+        let members = peers
+            .entries
+            .iter()
+            .map(|peer| (peer.name.as_str(), peer.address.as_str(), peer.is_voter));
         let applied = state.position().borrow().applied;
         PeerRecoveryReport {
             members: members_digest(members),
@@ -284,7 +301,7 @@ impl QuorumRecovery<'_> {
         }
     }
 
-    /// The last membership in the log or the state, committed or not: the one that an election goes by.
+    /// The last membership in the log or the state, committed or not, which is the one that elections use.
     async fn newest_membership(&self) -> io::Result<Membership> {
         let position = self.stores.state.position().borrow().clone();
         let next = position.applied.map_or(0, |id| id.index + 1);
@@ -293,7 +310,7 @@ impl QuorumRecovery<'_> {
         Ok(logged.unwrap_or_else(|| position.membership.membership().clone()))
     }
 
-    /// While a node is being replaced, two members have its name. The one that responds is meant, or else the newer one.
+    /// Fetches the report of a listed node. While a node is being replaced, two members have its name: the one that responds is used, or else the newer one.
     async fn fetch_peer_report(
         &self,
         peer: &PeersFileEntry,
@@ -309,6 +326,7 @@ impl QuorumRecovery<'_> {
         if peer.name == identity.name {
             return listed(Some(identity.raft_id), Ok(own_report.clone()));
         }
+
         let same_name = old_membership
             .nodes()
             .filter(|(_, info)| info.name == peer.name);
@@ -346,7 +364,8 @@ impl QuorumRecovery<'_> {
         let term = epoch.first_term();
         let term =
             term.ok_or_else(|| io::Error::other("the Raft term cannot be raised further"))?;
-        let (mut log, vote) = (self.stores.log.clone(), Vote::new(term, candidate));
+        let mut log = self.stores.log.clone();
+        let vote = Vote::new(term, candidate);
         if log
             .vote()
             .is_none_or(|current| current.leader_id < vote.leader_id)
@@ -358,7 +377,7 @@ impl QuorumRecovery<'_> {
     }
 
     async fn follow_epoch(&self, epoch: Epoch) -> io::Result<()> {
-        // No node has id 0, so every candidate of the epoch is newer.
+        // No node has ID 0, so the vote for any candidate of the epoch is higher.
         let term = self.vote_in_epoch(epoch, 0).await?;
         tracing::warn!(
             term,
@@ -368,11 +387,14 @@ impl QuorumRecovery<'_> {
     }
 
     async fn begin_epoch(&self, epoch: Epoch, membership: Membership) -> io::Result<()> {
-        let (mut log, own_id) = (self.stores.log.clone(), self.stores.identity.raft_id);
+        let mut log = self.stores.log.clone();
+        let own_id = self.stores.identity.raft_id;
         let term = self.vote_in_epoch(epoch, own_id).await?;
         let index = log.last_log_id().map_or(0, |id| id.index + 1);
-        let members = membership.nodes().map(|(_, info)| info.name.clone());
-        let members: Vec<String> = members.collect();
+        let members: Vec<String> = membership
+            .nodes()
+            .map(|(_, info)| info.name.clone())
+            .collect();
         let entry = RaftEntry {
             log_id: log_id(term, own_id, index),
             payload: EntryPayload::Membership(membership),
@@ -393,7 +415,8 @@ impl QuorumRecovery<'_> {
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 let reason = format!(
-                    "the node is recovered, but the file could not be removed ({error}); remove it and start again"
+                    "the node is recovered, but the file could not be removed ({error}); remove it \
+                     and start again"
                 );
                 Err(io::Error::new(error.kind(), reason))
             }

@@ -12,7 +12,7 @@ use std::{
 
 use serde_json::{Map, Value};
 
-/// No list of members comes near this size, in bytes, or this length.
+/// Far above the size of any real file, as is [`MAX_PEERS`].
 const MAX_FILE_BYTES: u64 = 1 << 20;
 const MAX_PEERS: usize = 256;
 const EXAMPLE: &str = r#"[{"id": "NODE_ID", "address": "HOST:8201", "non_voter": false}]"#;
@@ -37,7 +37,7 @@ pub(super) struct PeersFile {
     pub(super) ignored_fields: Vec<String>,
 }
 
-/// Reads the file at `path` on the node named `own`. `Ok(None)`: there is no such file. The error is for the operator. Blocks.
+/// Reads the file at `path` on the node named `own_name`. Returns `Ok(None)` if there is no such file. The error is for the operator. Blocks.
 pub(super) fn read(path: &Path, own_name: &str) -> Result<Option<PeersFile>, String> {
     let mut bytes = Vec::new();
     match File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)) {
@@ -58,6 +58,7 @@ fn parse(bytes: &[u8], own_name: &str) -> Result<PeersFile, String> {
     if entries.len() > MAX_PEERS {
         return Err(format!("it lists more than {MAX_PEERS} nodes"));
     }
+
     let mut peers = PeersFile::default();
     for (entry, number) in entries.iter().zip(1_usize..) {
         let object = entry.as_object();
@@ -77,6 +78,7 @@ fn parse(bytes: &[u8], own_name: &str) -> Result<PeersFile, String> {
         }
         peers.entries.push(peer);
     }
+
     if !peers.entries.iter().any(|peer| peer.is_voter) {
         return Err("it needs at least one voter".to_owned());
     }
@@ -93,7 +95,10 @@ fn decode_text(bytes: &[u8]) -> Option<String> {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks();
         let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
+        if !rest.is_empty() {
+            return None;
+        }
+        String::from_utf16(&units).ok()
     };
     match bytes {
         [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
@@ -106,7 +111,10 @@ fn parse_peer(
     object: &Map<String, Value>,
     ignored: &mut Vec<String>,
 ) -> Result<PeersFileEntry, String> {
-    let (mut id, mut address, mut non_voter, mut allow_damaged) = (None, None, None, None);
+    let mut id = None;
+    let mut address = None;
+    let mut non_voter = None;
+    let mut allow_damaged = None;
     for (name, value) in object {
         let field = match name.to_ascii_lowercase().as_str() {
             "id" => &mut id,
@@ -122,6 +130,7 @@ fn parse_peer(
             return Err(format!("it has the field {name:?} twice"));
         }
     }
+
     let text = |field: &str, value: Option<&Value>| match value {
         Some(Value::String(text)) if !text.is_empty() => Ok(text.clone()),
         None | Some(Value::Null | Value::String(_)) => {

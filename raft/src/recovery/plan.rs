@@ -1,9 +1,8 @@
 //! Decides what a node with a `peers.json` does next: a pure function of its own log and of what the listed nodes report.
 //!
 //! Invariants
-//! - Only the node with the most up-to-date log writes the new membership, so its log has whatever another one could have committed.
-//! - It does so once every listed node has reported, or earlier if those that have are a quorum both of the old membership, and so
-//!   hold every acknowledged write, and of the new one.
+//! - Only the node with the most up-to-date log writes the new membership, so its log has every entry that another one could have committed.
+//! - It does so once every listed node has reported, or earlier if the nodes that have reported are a quorum of both the old membership (and so hold every acknowledged write) and the new one.
 //!
 //! Source: Ongaro's dissertation §3.6.1 (election restriction).
 
@@ -16,27 +15,29 @@ use crate::{
     types::{LogId, Membership, PeerInfo, epoch::Epoch, proto::log_id_from_proto},
 };
 
-pub(super) const RECOVERED_SEPARATELY_MESSAGE: &str = "was recovered separately from this node, so their data cannot be merged; list only one of them";
-const ALL_DAMAGED_MESSAGE: &str = "this node's state is damaged, and no listed node has an intact one; recover from another node, or restore a \
-    snapshot. If this is the last copy, add \"allow_damaged\": true to its entry, and read out what is left";
+pub(super) const RECOVERED_SEPARATELY_MESSAGE: &str = "was recovered separately from this node, so \
+    their data cannot be merged; list only one of them";
+const ALL_DAMAGED_MESSAGE: &str = "this node's state is damaged, and no listed node has an intact \
+    one; recover from another node, or restore a snapshot. If this is the last copy, add \
+    \"allow_damaged\": true to its entry, and read out what is left";
 
-/// A listed node, this one included, and what is known of it.
+/// A listed node, which may be this one, and its report.
 #[derive(Clone, Debug)]
 pub(super) struct ListedPeer {
     pub(super) peer: PeersFileEntry,
-    /// `None`: no member of that name is in this node's membership.
+    /// `None` if this node's membership has no member with that name.
     pub(super) raft_id: Option<u64>,
     pub(super) report: Result<PeerRecoveryReport, String>,
 }
 
-/// What to do.
+/// The next step of a quorum recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum QuorumRecoveryStep {
-    /// Nothing yet; why, for the operator.
+    /// Do nothing yet. Holds the reason, for the operator.
     Wait(String),
-    /// The cluster has a leader and these very members.
+    /// The cluster has a leader and exactly the listed members.
     NotNeeded,
-    /// Begin an epoch `after` this one with `membership`, if this node's log has all that the others have `committed`.
+    /// Begin an epoch after `previous_epoch` with `membership`, if this node's log has the entries that the others have `committed`.
     BeginEpoch {
         previous_epoch: Epoch,
         membership: Membership,
@@ -44,14 +45,16 @@ pub(super) enum QuorumRecoveryStep {
     },
 }
 
-/// The next step of node `own_id`, whose report is `own` and whose newest membership is `old`.
+/// The next step of node `own_id`, whose newest membership is `old_membership`.
 pub(super) fn plan(
     own_id: u64,
     own_report: &PeerRecoveryReport,
     old_membership: &Membership,
     listed: &[ListedPeer],
 ) -> QuorumRecoveryStep {
-    let (mut present, mut missing) = (BTreeMap::new(), Vec::new());
+    // Separate the nodes that take part in the recovery from those that are missing.
+    let mut present = BTreeMap::new();
+    let mut missing = Vec::new();
     for node in listed {
         let name = &node.peer.name;
         match (node.raft_id, &node.report) {
@@ -76,21 +79,28 @@ pub(super) fn plan(
             (_, Err(reason)) => missing.push(format!("`{name}` ({reason})")),
         }
     }
+
+    // Missing nodes are awaited unless the others are a quorum of the old and the new membership.
     let has_majority = |voters: &BTreeSet<u64>| {
         voters.iter().filter(|id| present.contains_key(id)).count() >= majority(voters.len())
     };
-    let voters = listed.iter().filter(|node| node.peer.is_voter);
-    let voters: BTreeSet<u64> = voters.filter_map(|node| node.raft_id).collect();
+    let voters: BTreeSet<u64> = listed
+        .iter()
+        .filter(|node| node.peer.is_voter)
+        .filter_map(|node| node.raft_id)
+        .collect();
     let has_quorums = listed.iter().all(|node| node.raft_id.is_some())
         && has_majority(&voters)
         && !old_membership.get_joint_config().is_empty()
         && old_membership.get_joint_config().iter().all(has_majority);
     if !missing.is_empty() && !has_quorums {
         return QuorumRecoveryStep::Wait(format!(
-            "waiting for {}; start and unseal every listed node, and list only nodes that have their data",
+            "waiting for {}; start and unseal every listed node, and list only nodes that have \
+             their data",
             missing.join(", ")
         ));
     }
+
     let most_up_to_date = present.iter().max_by_key(|(id, (peer, report))| {
         (
             log_id_from_proto(report.last),
@@ -105,15 +115,18 @@ pub(super) fn plan(
             peer.name
         ));
     }
+
     let mut states = present.values();
     if states.all(|(peer, report)| report.is_damaged && !peer.allow_damaged) {
         return QuorumRecoveryStep::Wait(ALL_DAMAGED_MESSAGE.to_owned());
     }
-    // A Raft id is the index of an entry that was written for it.
+    // A Raft ID is the index of the entry that was written when the node joined.
     if own_report.last.is_none_or(|last| last.index < own_id) {
-        let reason = "this node has not received the cluster's data since it joined; recover from another node, or restore a snapshot";
+        let reason = "this node has not received the cluster's data since it joined; recover from \
+                      another node, or restore a snapshot";
         return QuorumRecoveryStep::Wait(reason.to_owned());
     }
+
     let epochs = present.values().map(|(_, report)| report.epoch);
     let previous_epoch = Epoch(epochs.max().unwrap_or_default());
     let committed = present.values().filter_map(|(peer, report)| {
@@ -134,7 +147,7 @@ fn log_epoch(report: &PeerRecoveryReport) -> Epoch {
     Epoch::from_term(report.last.map_or(0, |id| id.term))
 }
 
-/// Whether `epoch` is later than this node's log, and its vote allows it.
+/// Whether `epoch` supersedes that of this node's log, and this node's vote allows following it.
 pub(super) fn may_follow(own_report: &PeerRecoveryReport, epoch: Epoch) -> bool {
     let voted_epoch = Epoch(own_report.epoch);
     epoch.supersedes(log_epoch(own_report))
@@ -146,7 +159,8 @@ fn conflict_reason(
     own_report: &PeerRecoveryReport,
     other: &PeerRecoveryReport,
 ) -> Option<&'static str> {
-    let (own_epoch, peer_epoch) = (log_epoch(own_report), log_epoch(other));
+    let own_epoch = log_epoch(own_report);
+    let peer_epoch = log_epoch(other);
     if other.members != own_report.members {
         Some("has a different peers.json; every node needs the same list")
     } else if own_epoch != peer_epoch && own_epoch.recoveries() == peer_epoch.recoveries() {
@@ -164,28 +178,31 @@ fn is_in_later_or_sibling_epoch(
     own_report: &PeerRecoveryReport,
     running: &PeerRecoveryReport,
 ) -> bool {
-    let (own_epoch, peer_epoch) = (log_epoch(own_report), Epoch(running.epoch));
+    let own_epoch = log_epoch(own_report);
+    let peer_epoch = Epoch(running.epoch);
     own_epoch != peer_epoch && !own_epoch.supersedes(peer_epoch)
 }
 
-/// What it means for this node that another one is `running` in a later or a sibling epoch.
+/// The message for the operator when another node is `running` in a later or a sibling epoch.
 fn describe_recovered(
     own_report: &PeerRecoveryReport,
     running: &PeerRecoveryReport,
 ) -> &'static str {
     let peer_epoch = Epoch(running.epoch);
     if log_epoch(running) != peer_epoch {
-        "is waiting for the node that began the recovery; start that node, or restart every node with the file"
+        "is waiting for the node that began the recovery; start that node, or restart every node \
+         with the file"
     } else if running.lacks_committed || !may_follow(own_report, peer_epoch) {
         RECOVERED_SEPARATELY_MESSAGE
     } else if running.members == own_report.members {
         "is recovered; waiting for it to connect to this node"
     } else {
-        "has been recovered already; if this node was not listed there, it must rejoin with an empty data directory"
+        "has been recovered already; if this node was not listed there, it must rejoin with an \
+         empty data directory"
     }
 }
 
-/// This node votes in any case, because only its log can be elected. If it is listed as a non-voter, autopilot demotes it afterwards.
+/// Builds the recovered membership. This node is always a voter, because only its log can win the election. If it is listed as a non-voter, autopilot demotes it afterwards.
 fn new_membership(
     own_id: u64,
     mut voters: BTreeSet<u64>,
@@ -230,7 +247,7 @@ mod tests {
         })
     }
 
-    /// The step of node 1, of `members` voters, if nodes 1, 2, … are listed and report so.
+    /// The step of node 1 in a cluster of `members` voters, if nodes 1, 2, … are listed with these reports.
     fn step(members: u64, reports: &[Result<PeerRecoveryReport, String>]) -> String {
         let nodes: BTreeMap<_, _> = (1..=members).map(|id| (id, PeerInfo::default())).collect();
         let old_membership = Membership::new(vec![(1..=members).collect()], nodes).unwrap();
@@ -272,7 +289,7 @@ mod tests {
             (3, vec![at(2, 9), down()], "waiting for `n2` (down)"),
             // The third may be the only survivor with an acknowledged write.
             (5, vec![at(2, 9), at(2, 8), down()], "waiting for `n3`"),
-            // The third is no member.
+            // The third is not a member.
             (2, vec![at(2, 9), at(2, 8), down()], "waiting for `n3`"),
             (3, vec![at(2, 9), at(2, 8), other_file], "different"),
             (3, vec![at(2, 9), running(2)], "restart it"),

@@ -38,11 +38,11 @@ impl fmt::Debug for KeyEffect {
 /// One command that took effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppliedChange {
-    /// Its log index.
+    /// The command's log index.
     pub index: u64,
-    /// The proposer's clock, milliseconds since the Unix epoch; 0: unknown. Not monotonic.
+    /// The proposer's clock in milliseconds since the Unix epoch; 0 if unknown. Not monotonic.
     pub time_ms: u64,
-    /// In order, and never empty.
+    /// The command's effects in order; never empty.
     pub effects: Vec<KeyEffect>,
 }
 
@@ -55,27 +55,27 @@ pub struct ChangeStreamBatch {
     pub through: u64,
     /// Term of the entry at `through`.
     pub term: u64,
-    /// The [timeline](crate::State::timeline) at `after` and at `through`. A consumer must compare it with its own.
+    /// The [timeline](crate::RaftState::timeline) at `after` and at `through`. A consumer must compare it with its own.
     pub timeline: [u8; 16],
-    /// No less than [`crate::State::put_count`] was at `through`.
+    /// At least the value that [`crate::RaftState::put_count`] had at `through`.
     pub put_count: u64,
 }
 
 /// Why the stream cannot be continued.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangesError {
-    /// They are purged, from before tracking began, or the index is ahead of this node.
+    /// The changes are purged or from before tracking began, or the index is ahead of this node.
     #[error("this node does not have the changes after that log index")]
     Unavailable,
     /// The next entry begins another timeline.
     #[error("a restore or a quorum recovery follows that log index")]
     Forked,
-    /// The disk or the data failed, or the node is shutting down.
+    /// A disk error or damaged data, or the node is shutting down.
     #[error("reading the changes failed: {0}")]
     Failed(String),
 }
 
-/// `restore`: ID of the last restore, zeroes before the first. Backups store the result, so the derivation must not change.
+/// Derives the ID of a timeline. `last_restore_id` is all zeroes before the first restore. Backups store the result, so the derivation must not change.
 pub(crate) fn timeline_id(
     cluster_id: &[u8; 16],
     last_restore_id: &[u8; 16],

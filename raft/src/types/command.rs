@@ -1,10 +1,10 @@
-//! The replicated command: an all-or-nothing batch of changes to opaque keys, and what came of it.
+//! The replicated command, an atomic batch of changes to opaque keys, and its outcome.
 //!
-//! In: what the proposer built. Out: versioned prost bytes, and back on every node.
+//! In: the proposer's command. Out: versioned prost bytes, which every node decodes again.
 //!
 //! Invariants
-//! - Keys, values and answers are opaque here and never appear in `Debug`.
-//! - An unknown format, operation or field is an error, never skipped: a node that cannot read an entry must not go past it.
+//! - Keys, values and responses are opaque here and never appear in `Debug`.
+//! - An unknown format, operation or field is an error, never skipped: a node that cannot read an entry must not apply later ones.
 
 use std::fmt;
 
@@ -16,10 +16,10 @@ use crate::types::{error::ProposeError, restore::RestoreStep};
 /// Changing this number makes older nodes stop with a clear message at the first newer command.
 const FORMAT: u32 = 1;
 
-/// Longest [`Command::answer`], bytes: a certificate with its key and its chain fits.
+/// Maximum size of [`Command::answer`]: enough for a certificate with its key and chain.
 const MAX_RESPONSE_BYTES: usize = 32 << 10;
 
-/// What a key must look like for a command to be applied.
+/// A condition on a key that must hold for a command to be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyPrecondition {
     /// Nothing is stored under the key.
@@ -43,7 +43,7 @@ pub enum Op {
         /// Opaque key.
         key: Bytes,
     },
-    /// Rejects the whole command unless `key` looks as expected *before* the command.
+    /// Rejects the whole command unless `key` satisfies the condition *before* the command.
     Check {
         /// Opaque key.
         key: Bytes,
@@ -65,25 +65,20 @@ impl fmt::Debug for Op {
     }
 }
 
-/// All-or-nothing change of the key space: one log entry.
+/// An atomic change of the key space: one log entry.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Command {
-    /// Names the request: a second command with the same id changes nothing and gets the first one's outcome. All
-    /// zeroes: no such protection.
+    /// Identifies the request: a second command with the same ID changes nothing and gets the first one's outcome. All zeroes disables this deduplication.
     pub request_id: [u8; 16],
-    /// A log index that the cluster had committed when the request was first seen, before any copy of it was proposed. The
-    /// command is refused so far behind it that an earlier copy may be forgotten.
+    /// A log index that the cluster had committed when the request was first seen, before any copy of it was proposed. The command is refused if it is logged so long after that index that an earlier copy may have been forgotten.
     pub seen_at: u64,
-    /// How many restores the state had seen that the proposer worked on ([`crate::State::restores`]). The command changes
-    /// nothing if a restore has come in between: what it says was made for other data, under other keys.
+    /// The restore count ([`crate::RaftState::restores`]) of the state that the proposer read. The command changes nothing if a restore has happened since, because it was built for other data, under other keys.
     pub restores: u64,
-    /// Puts that the proposer prepared for earlier commands and that were never applied. They are added to
-    /// [`crate::State::put_count`], whatever becomes of this command: each of them has used up the key it was encrypted by.
+    /// The number of puts that the proposer prepared for earlier commands and that were never applied. They are added to [`crate::RaftState::put_count`] whatever this command's outcome, because each of them was a use of its encryption key.
     pub lost_puts: u64,
-    /// What the request is to be answered with, opaque, [32 KiB](crate::ProposeError::TooLarge) at most; empty: nothing. If the command is
-    /// applied, it is remembered as long as the request id is, and given to whoever proposes that id again.
+    /// The opaque response to the request, at most [32 KiB](crate::ProposeError::TooLarge); empty if there is none. If the command is applied, the response is stored as long as the request ID is, and returned to any caller that proposes that ID again.
     pub answer: Bytes,
-    /// Checks are evaluated first, whatever their place; then puts and deletes are carried out in order.
+    /// Checks are evaluated first, whatever their position; then puts and deletes are applied in order.
     pub ops: Vec<Op>,
 }
 
@@ -93,7 +88,7 @@ impl fmt::Debug for Command {
     }
 }
 
-/// What a committed command did.
+/// The outcome of a committed command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApplyOutcome {
     /// Every put and delete took effect.
@@ -103,20 +98,20 @@ pub enum ApplyOutcome {
         /// Position of the failed check in the command's `ops`.
         op: u32,
     },
-    /// A restore has replaced the data that the command was made for; nothing changed.
+    /// A restore has replaced the data that the command was built for; nothing changed.
     Superseded,
-    /// The request is older than what is remembered: an earlier copy may have been applied, and this one changed nothing.
+    /// The request is older than the stored outcomes: an earlier copy may have been applied, and this one changed nothing.
     Expired,
 }
 
-/// A committed command's place in the log and its outcome.
+/// A committed command's log index and outcome.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Applied {
     /// Log index of the command that took effect: for a repeated request, the first copy's.
     pub index: u64,
-    /// What it did.
+    /// The command's outcome.
     pub outcome: ApplyOutcome,
-    /// `Some`: the command repeats a request, and this is the [`Command::answer`] of its first copy; empty if that was not applied.
+    /// Set if the command repeats a request: the stored response ([`Command::answer`]) of the first copy, which is empty if that copy was not applied.
     pub first_answer: Option<Bytes>,
 }
 
@@ -138,16 +133,16 @@ impl Applied {
     }
 }
 
-/// Why bytes are not a command this version understands.
+/// Why bytes do not decode to a command that this version understands.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
     /// Written by a newer version.
     #[error("command format {0} is unknown; this node runs an older version than the leader")]
     UnknownFormat(u32),
-    /// Not a command at all.
+    /// The message is not a valid command.
     #[error("a command is malformed: {0}")]
     Malformed(&'static str),
-    /// Not prost.
+    /// The bytes are not valid protobuf.
     #[error("a command does not decode")]
     Decode(#[from] prost::DecodeError),
 }
@@ -168,7 +163,7 @@ struct CommandProto {
     lost_puts: u64,
     #[prost(bytes = "bytes", tag = "7")]
     answer: Bytes,
-    /// Version 0.1.0 refuses it; 0 is not encoded.
+    /// The proposer's clock. Version 0.1.0 refuses this field; 0 is not encoded.
     #[prost(uint64, tag = "8")]
     time_ms: u64,
 }
@@ -260,7 +255,7 @@ struct RestoreCommitProto {
 }
 
 impl Command {
-    /// The step of a restore that this command is.
+    /// The restore step in this command, if it has one.
     pub(crate) fn restore_step(&self) -> Option<&RestoreStep> {
         match self.ops.first() {
             Some(Op::Restore(step)) => Some(step),
@@ -268,9 +263,10 @@ impl Command {
         }
     }
 
-    /// Refuses an answer that is too long to be remembered.
+    /// Rejects a response that is too large to store.
     pub(crate) fn check_response_size(&self) -> Result<(), ProposeError> {
-        let (len, max) = (self.answer.len(), MAX_RESPONSE_BYTES);
+        let len = self.answer.len();
+        let max = MAX_RESPONSE_BYTES;
         if len > max {
             return Err(ProposeError::TooLarge { len, max });
         }
@@ -283,7 +279,7 @@ impl Command {
         self.encode_timed(0)
     }
 
-    /// The bytes that travel in the log. `time_ms`: the proposer's clock, or 0.
+    /// Encodes the command for the log. `time_ms` is the proposer's clock, or 0.
     pub(crate) fn encode_timed(self, time_ms: u64) -> EncodedCommand {
         let ops = self.ops.into_iter().map(|op| OpProto {
             kind: Some(match op {
@@ -312,7 +308,7 @@ impl Command {
         EncodedCommand(proto.encode_to_vec().into())
     }
 
-    /// Reads what [`Command::encode_timed`] gave.
+    /// The inverse of [`Command::encode_timed`].
     ///
     /// # Errors
     /// `UnknownFormat` for a newer version's command, otherwise `Malformed` or `Decode`.
@@ -323,9 +319,10 @@ impl Command {
     /// As [`Command::decode`], with the proposer's time.
     pub(crate) fn decode_timed(encoded: &EncodedCommand) -> Result<(Self, u64), CommandError> {
         let mut proto = CommandProto::default();
-        // Few commands have more, and every node decodes every one.
+        // Few commands have more operations, and every node decodes every command.
         proto.ops.reserve(8);
         proto.merge(encoded.0.clone())?;
+
         if proto.format != FORMAT {
             return Err(CommandError::UnknownFormat(proto.format));
         }
@@ -335,6 +332,7 @@ impl Command {
                 "unknown operation or field; this node runs an older version than the leader",
             ));
         }
+
         let request_id = <[u8; 16]>::try_from(&proto.request_id[..])
             .map_err(|_| CommandError::Malformed("the request ID is not 16 bytes"))?;
         let mut ops = Vec::with_capacity(proto.ops.len());
@@ -346,6 +344,7 @@ impl Command {
                 "a restore step must be the first operation of its command",
             ));
         }
+
         let command = Self {
             request_id,
             seen_at: proto.seen_at,
@@ -442,7 +441,7 @@ fn step_from_proto(proto: RestoreProto) -> Result<RestoreStep, CommandError> {
 pub(crate) struct EncodedCommand(pub(crate) Bytes);
 
 impl EncodedCommand {
-    /// The size that limits apply to: without `time_ms`, the time that it carries.
+    /// The size that limits apply to, which excludes the command's timestamp `time_ms`.
     pub(crate) fn len_without_timestamp(&self, time_ms: u64) -> usize {
         let time = CommandProto {
             time_ms,
@@ -572,10 +571,8 @@ pub(crate) mod tests {
 
     #[test]
     fn debug_shows_lengths_only() {
-        let (key, value) = (
-            Bytes::from_static(b"hush-key"),
-            Bytes::from_static(b"hush-value"),
-        );
+        let key = Bytes::from_static(b"hush-key");
+        let value = Bytes::from_static(b"hush-value");
         let command = Command {
             ops: vec![
                 Op::Restore(RestoreStep::Chunk {

@@ -1,4 +1,4 @@
-//! Damage to a node's own copy of the data, and how it is told apart from other I/O errors.
+//! Damage to a node's own copy of the data, and how it is distinguished from other I/O errors.
 
 use std::{fmt, io};
 
@@ -62,7 +62,7 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Whether damage is looked for and acted on. Only a test build can switch that off.
+/// Whether damage is detected and acted on. Only a test build can disable that.
 pub(crate) fn is_damage_detection_enabled() -> bool {
     !is_safeguard_disabled("corruption")
 }
@@ -82,7 +82,8 @@ pub(crate) fn open_damage_reason(error: &OpenError) -> Option<String> {
     let reason = match error {
         OpenError::Damaged { path, why } => Some(format!("{}: {why}", path.display())),
         OpenError::Database { source, .. } => {
-            Some(source.to_string()).filter(|text| is_damage_message(text))
+            let text = source.to_string();
+            is_damage_message(&text).then_some(text)
         }
         OpenError::Read { source, .. } => damage_reason(source),
         OpenError::Locked { .. }
@@ -91,7 +92,11 @@ pub(crate) fn open_damage_reason(error: &OpenError) -> Option<String> {
         | OpenError::Format0 { .. }
         | OpenError::Newer { .. } => None,
     };
-    reason.filter(|_| is_damage_detection_enabled())
+    if reason.is_some() && is_damage_detection_enabled() {
+        reason
+    } else {
+        None
+    }
 }
 
 /// RocksDB's errors carry their kind in their text only.

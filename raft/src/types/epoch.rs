@@ -19,17 +19,20 @@ pub(crate) struct Epoch(pub(crate) u64);
 impl Epoch {
     /// The epoch that `term` belongs to.
     pub(crate) fn from_term(term: u64) -> Self {
-        Some(Self(term / TERMS_PER_EPOCH))
-            .filter(|epoch| epoch.recoveries() > 0)
-            .unwrap_or_default()
+        let epoch = Self(term / TERMS_PER_EPOCH);
+        if epoch.recoveries() > 0 {
+            epoch
+        } else {
+            Self::default()
+        }
     }
 
-    /// How many recoveries have led to it.
+    /// The number of recoveries that led to this epoch.
     pub(crate) fn recoveries(self) -> u64 {
         self.0 / TAGS_PER_RECOVERY
     }
 
-    /// Whether it has had more recoveries than `other`. Of two epochs with equally many, neither supersedes the other.
+    /// Whether this epoch has had more recoveries than `other`. Of two epochs with equally many, neither supersedes the other.
     pub(crate) fn supersedes(self, other: Self) -> bool {
         self.recoveries() > other.recoveries()
     }
@@ -40,7 +43,7 @@ impl Epoch {
         Self(first.saturating_add(seed % TAGS_PER_RECOVERY))
     }
 
-    /// Its lowest term; `None` if terms cannot hold it.
+    /// The epoch's lowest term; `None` if that overflows.
     pub(crate) fn first_term(self) -> Option<u64> {
         self.0.checked_mul(TERMS_PER_EPOCH)
     }

@@ -1,18 +1,19 @@
-//! What can go wrong, one enum per operation, one variant per thing the caller does next.
+//! This crate's errors: one enum per operation, one variant per thing the caller does next.
 //!
 //! Invariants
-//! - No key, value or name of a secret is in any text.
-//! - For a write the three outcomes are told apart: nothing written, unknown, fatal.
+//! - No message contains a key, a value or the name of a secret.
+//! - A failed write has one of three distinct outcomes: nothing written, unknown, fatal.
 
 use std::{io, path::PathBuf};
 
-/// What to do about a data directory that cannot be trusted.
-pub(crate) const REJOIN_ADVICE: &str = "If the cluster has other nodes, move this data directory aside and start the node with an empty one: it rejoins under its \
- name and receives all data from the others. A single node must be restored from a backup";
+/// Advice to the operator for a data directory that cannot be trusted.
+pub(crate) const REJOIN_ADVICE: &str = "If the cluster has other nodes, move this data directory \
+    aside and start the node with an empty one: it rejoins under its name and receives all data \
+    from the others. A single node must be restored from a backup";
 
-/// What an operator can do about an error of the disk, to be put behind its text.
+/// Advice to append to the message of a disk error; empty unless the disk is full.
 pub(crate) fn disk_full_advice(error: &impl ToString) -> &'static str {
-    // RocksDB tells it by words only.
+    // RocksDB reports a full disk only in the error's text.
     if error.to_string().contains("No space left") {
         "; free up disk space and start the node again: no acknowledged write is lost"
     } else {
@@ -30,15 +31,18 @@ pub enum OpenError {
         path: PathBuf,
     },
     /// The directory's contents belong to another node or another cluster.
-    #[error("`{}` belongs to another node or another cluster: node.json does not match the data", path.display())]
+    #[error(
+        "`{}` belongs to another node or another cluster: node.json does not match the data",
+        path.display()
+    )]
     Foreign {
         /// The database.
         path: PathBuf,
     },
     /// Written by a version with another layout.
     #[error(
-        "`{}` has layout {format}, which this version of strongroom does not support: start the newer version that wrote it. \
-         Nothing was changed",
+        "`{}` has layout {format}, which this version of strongroom does not support: start the \
+         newer version that wrote it. Nothing was changed",
         path.display()
     )]
     UnknownFormat {
@@ -49,26 +53,28 @@ pub enum OpenError {
     },
     /// Written by a build that kept its log in RocksDB; see [`crate::format0`].
     #[error(
-        "the data directory `{0}` has format 0, which this version must convert first; nothing was changed. Stop all nodes of the \
-         cluster and run `strongroom operator convert -config=CONFIG -from={0} -to=NEW-DIRECTORY`; see docs/operations/upgrades.md",
+        "the data directory `{0}` has format 0, which this version must convert first; nothing was \
+         changed. Stop all nodes of the cluster and run `strongroom operator convert \
+         -config=CONFIG -from={0} -to=NEW-DIRECTORY`; see docs/operations/upgrades.md",
         path.display()
     )]
     Format0 {
         /// The data directory.
         path: PathBuf,
     },
-    /// Written by a version that keeps more kinds of rows.
+    /// The database was written by a newer version that stores more kinds of rows.
     #[error(
-        "`{}` was last used by a newer version of strongroom ({why}): start that version or a later one. Nothing was changed",
+        "`{}` was last used by a newer version of strongroom ({why}): start that version or a \
+         later one. Nothing was changed",
         path.display()
     )]
     Newer {
         /// The database.
         path: PathBuf,
-        /// What RocksDB said.
+        /// The reason: RocksDB's error message.
         why: String,
     },
-    /// Data that was there once is gone or damaged: running on would break promises made to the cluster.
+    /// Stored data is missing or damaged. Running on it would break guarantees that this node gave to the cluster.
     #[error(
         "`{}` is damaged ({why}); this node must not run on it. {REJOIN_ADVICE}",
         path.display()
@@ -76,7 +82,7 @@ pub enum OpenError {
     Damaged {
         /// The database or file.
         path: PathBuf,
-        /// What does not fit.
+        /// The reason: a description of the inconsistency.
         why: String,
     },
     /// RocksDB did not open.
@@ -84,16 +90,16 @@ pub enum OpenError {
     Database {
         /// The database.
         path: PathBuf,
-        /// What RocksDB said.
+        /// RocksDB's error.
         #[source]
         source: rocksdb::Error,
     },
-    /// A file or directory cannot be read or written.
+    /// An I/O error: a file or directory cannot be read or written.
     #[error("cannot read or write `{}`", path.display())]
     Read {
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         #[source]
         source: io::Error,
     },
@@ -105,10 +111,10 @@ pub enum StateError {
     /// The node is shutting down.
     #[error("the state is closed")]
     Closed,
-    /// A restore has replaced the data that the reader knows.
+    /// A restore has replaced the data that the reader expects.
     #[error("the data has been replaced by a restore")]
     Superseded,
-    /// The disk or the data failed.
+    /// A disk error, or damaged data.
     #[error("reading the state failed")]
     Read(#[from] io::Error),
 }
@@ -127,47 +133,47 @@ pub enum RaftStartError {
     Listener(#[source] io::Error),
 }
 
-/// Why a cluster was not made.
+/// Why a cluster was not created.
 #[derive(Debug, thiserror::Error)]
 pub enum InitializeError {
     /// The node has a log or has voted: it is part of a cluster.
     #[error("this node is already part of a cluster")]
     NotPristine,
-    /// The node cannot go on.
+    /// The node cannot continue.
     #[error("Raft failed: {0}")]
     Fatal(String),
 }
 
-/// Why a command was not carried out.
+/// Why a proposal failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// Nothing was written: ask the leader.
+    /// Nothing was written: retry on the leader.
     #[error("this node is not the leader")]
     NotLeader {
-        /// The leader's Raft id, if known.
+        /// The leader's Raft ID, if known.
         leader: Option<u64>,
     },
     /// Nothing was written: the leader cannot reach a quorum.
     #[error("the leader cannot reach a quorum")]
     NoQuorum,
-    /// Nothing was written: too much is in flight, or there was no room before the deadline.
+    /// Nothing was written: too much is in flight, or the deadline passed before the command was submitted.
     #[error("too many writes are in flight")]
     Busy,
-    /// Nothing was written: the disk of this node, which leads, is nearly full.
+    /// Nothing was written: the leader's disk is nearly full.
     #[error("the disk of the leader is nearly full; writes are rejected until disk space is freed")]
     NoRoom,
-    /// Nothing was written: the command is larger than an entry may be, or its answer than 32 KiB.
+    /// Nothing was written: the command exceeds the maximum entry size, or its response exceeds 32 KiB.
     #[error("the command or its response is {len} bytes; at most {max} are allowed")]
     TooLarge {
-        /// Size of the encoded command, or of the answer, bytes.
+        /// Size of the encoded command, or of the response, in bytes.
         len: usize,
-        /// Limit, bytes.
+        /// The limit in bytes.
         max: usize,
     },
-    /// The command may or may not be applied later; the same request id may be proposed again.
+    /// The outcome is unknown: the command may or may not be applied later. The same request ID may be proposed again.
     #[error("the outcome of the write is unknown")]
     Unknown,
-    /// The node cannot go on.
+    /// The node cannot continue.
     #[error("Raft failed: {0}")]
     Fatal(String),
 }
@@ -178,7 +184,7 @@ pub enum ReadError {
     /// No leader confirmed an index in time, or this node did not catch up in time.
     #[error("timed out waiting for a leader with a quorum")]
     NoQuorum,
-    /// The node cannot go on.
+    /// The node cannot continue.
     #[error("Raft failed: {0}")]
     Fatal(String),
 }
@@ -186,60 +192,60 @@ pub enum ReadError {
 /// Why the membership was not changed.
 #[derive(Debug, thiserror::Error)]
 pub enum MembershipError {
-    /// Nothing changed: ask the leader.
+    /// Nothing changed: retry on the leader.
     #[error("this node is not the leader")]
     NotLeader {
-        /// The leader's Raft id, if known.
+        /// The leader's Raft ID, if known.
         leader: Option<u64>,
     },
     /// Nothing changed: another change is running; try again.
     #[error("another membership change is in progress")]
     InProgress,
-    /// Nothing changed, or it is not known: there is no quorum now; try again.
+    /// There is no quorum, and the change may or may not have been made; try again.
     #[error("the cluster has no leader with a quorum")]
     NoQuorum,
-    /// The node is no member (any more).
+    /// The node is not, or no longer, a member.
     #[error("node {0} is not a member of the cluster")]
     NotMember(u64),
-    /// No member has this name.
+    /// The node is unknown: no member has this name.
     #[error("no node named `{0}` is a member of the cluster")]
     Unknown(String),
-    /// It is about the leader: hand leadership over first.
+    /// The change affects the leader: transfer leadership first.
     #[error("the node is the leader")]
     IsLeader,
     /// The change is not possible.
     #[error("the membership change was rejected: {0}")]
     Refused(String),
-    /// The change would take the cluster's quorum.
+    /// The cluster would lose its quorum through this change.
     #[error("the membership change was rejected: {0}")]
     Quorum(String),
-    /// The node cannot go on.
+    /// The node cannot continue.
     #[error("Raft failed: {0}")]
     Fatal(String),
 }
 
-/// Why leadership was not handed over.
+/// Why a leadership transfer failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TransferError {
-    /// This node does not lead.
+    /// This node is not the leader.
     #[error("this node is not the leader")]
     NotLeader,
     /// No eligible voter is caught up and reachable.
     #[error("no other eligible voter is reachable and sufficiently caught up to take over")]
     NoTarget,
-    /// The named node is no member.
+    /// The named node is unknown: no member has this name.
     #[error("no node named `{0}` is a member of the cluster")]
     Unknown(String),
-    /// The named node leads.
+    /// The named node is already the leader.
     #[error("node `{0}` is already the leader")]
     LeadsAlready(String),
-    /// The named node has no vote.
+    /// The named node is not a voter.
     #[error("node `{0}` is not a voter, so it cannot lead")]
     NotVoter(String),
-    /// The named node is marked as one that must not lead.
+    /// The named node is marked `leader_ineligible`.
     #[error("node `{0}` is marked `leader_ineligible` in its configuration")]
     Ineligible(String),
-    /// The named node does not answer.
+    /// The named node is unreachable: it has not responded recently.
     #[error("node `{0}` is not responding")]
     Silent(String),
     /// The named node is about to shut down.
@@ -248,62 +254,62 @@ pub enum TransferError {
     /// The named node has found damage in its data.
     #[error("node `{0}` has damaged storage, so it cannot lead until it has repaired itself")]
     Damaged(String),
-    /// The named node lacks too much.
+    /// The named node's log is too far behind.
     #[error("node `{name}` is {lag} entries behind, too far to take over")]
     Behind {
-        /// Its name.
+        /// The node's name.
         name: String,
-        /// Entries it lacks.
+        /// The number of entries that it lacks.
         lag: u64,
     },
-    /// The named node was to take over, and another one did.
+    /// Another node was elected instead of the named one.
     #[error("node `{leader}` was elected leader instead of `{wanted}`; try again")]
     Another {
-        /// Name of the one that was to.
+        /// Name of the requested node.
         wanted: String,
-        /// Name of the one that did.
+        /// Name of the elected node.
         leader: String,
     },
-    /// It did not happen in time; the voters elect a leader after an election time-out.
+    /// The transfer did not complete in time; the voters elect a leader after an election timeout.
     #[error("the leadership transfer timed out; the voters elect a leader automatically")]
     TimedOut,
-    /// The node cannot go on.
+    /// The node cannot continue.
     #[error("Raft failed: {0}")]
     Fatal(String),
 }
 
-/// Why no connection to a member was made.
+/// Why connecting to a member failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
     /// The node runs without a network.
     #[error("this node has no cluster network")]
     NoNetwork,
-    /// Nothing is known about this member.
+    /// This node has no address for the member.
     #[error("node {0} is not a known member of the cluster")]
     UnknownMember(u64),
-    /// It did not answer in time.
+    /// The member did not respond in time.
     #[error("connecting to node {0} timed out")]
     TimedOut(u64),
-    /// It was to be reached as the leader, and is none any more.
+    /// The member was dialed as the leader, and is no longer the leader.
     #[error("node {0} is no longer the leader")]
     LeadsNoMore(u64),
     /// The connection failed.
     #[error("connecting to node {id} at {addr} failed")]
     Connect {
-        /// The member's Raft id.
+        /// The member's Raft ID.
         id: u64,
-        /// Its `host:port`.
+        /// The member's `host:port`.
         addr: String,
-        /// What the system or TLS said.
+        /// The operating system's or TLS error.
         #[source]
         source: io::Error,
     },
-    /// The other side answered and refused.
+    /// The member responded with a refusal.
     #[error("node {id} refused the connection: {reason}")]
     Refused {
-        /// The member's Raft id.
+        /// The member's Raft ID.
         id: u64,
-        /// Its reason.
+        /// The member's reason.
         reason: String,
     },
 }

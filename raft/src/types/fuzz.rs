@@ -14,7 +14,7 @@ use super::{
     restore::RestoreStep,
 };
 
-/// Returns valid inputs; checks one input, and returns whether the parser accepted it.
+/// A pair of functions: the first returns valid inputs, and the second checks one input and returns whether the parser accepted it.
 pub type RaftFuzzTarget = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
 pub(crate) fn sample_membership() -> Membership {
@@ -27,9 +27,11 @@ pub(crate) fn sample_membership() -> Membership {
     Membership::new(vec![BTreeSet::from([1]), BTreeSet::from([1, 2])], nodes).unwrap()
 }
 
-/// Every kind of operation.
+/// Commands that cover every kind of operation.
 pub(crate) fn sample_commands() -> Vec<EncodedCommand> {
-    let (id, key, value) = ([7; 16], || Bytes::from("key"), || Bytes::from("value"));
+    let id = [7; 16];
+    let key = || Bytes::from("key");
+    let value = || Bytes::from("value");
     let check = |expect| Op::Check { key: key(), expect };
     let write = vec![
         check(KeyPrecondition::Absent),
@@ -40,6 +42,7 @@ pub(crate) fn sample_commands() -> Vec<EncodedCommand> {
             value: value(),
         },
     ];
+
     let steps = [
         RestoreStep::Begin { id },
         RestoreStep::Chunk {
@@ -55,6 +58,7 @@ pub(crate) fn sample_commands() -> Vec<EncodedCommand> {
         },
         RestoreStep::Abort { id },
     ];
+
     let command = |ops| Command {
         request_id: id,
         seen_at: 1,
@@ -81,7 +85,7 @@ pub(crate) fn sample_entries() -> Vec<RaftEntry> {
     (0..).zip(payloads).map(entry).collect()
 }
 
-/// A command that decodes survives encoding.
+/// Returns whether the command decodes, and checks that it then survives an encoding round trip.
 pub(crate) fn check_command(encoded: &EncodedCommand) -> bool {
     let Ok(command) = Command::decode(encoded) else {
         return false;
@@ -90,7 +94,7 @@ pub(crate) fn check_command(encoded: &EncodedCommand) -> bool {
     true
 }
 
-/// So does an entry.
+/// Checks that an entry, and its command if it has one, survive an encoding round trip.
 pub(crate) fn check_entry(entry: &RaftEntry) {
     assert_eq!(&entry_from_proto(EntryProto::from(entry)).unwrap(), entry);
     if let EntryPayload::Normal(command) = &entry.payload {

@@ -1,7 +1,7 @@
 //! The types that all other folders use, and their encodings. This file fixes openraft's type parameters.
 //!
 //! Invariants
-//! - A Raft id is never used twice, so `u64` without reuse is the node id.
+//! - A Raft ID is never reused, so a plain `u64` serves as openraft's node ID.
 //! - The `Debug` and `Display` of application data print a length only: openraft logs entries at debug level.
 
 pub(crate) mod change;
@@ -23,23 +23,23 @@ use crate::types::command::{Applied, EncodedCommand};
 /// What the operator and the other nodes must know about one member. Replicated with the membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// The operator's `node_id`: a name that survives a wiped disk, unlike the Raft id.
+    /// The operator's `node_id`: a name that survives a wiped disk, unlike the Raft ID.
     pub name: String,
     /// `host:port` of the cluster port, as other nodes reach it.
     pub cluster_addr: String,
     /// The node's `api_addr`, e.g. `https://10.0.0.2:8200`.
     pub api_addr: String,
-    /// Host name, for people.
+    /// Host name, for display.
     pub hostname: String,
-    /// Software version, for people and for upgrades.
+    /// Software version, for display and for upgrades.
     pub version: String,
-    /// Stays a learner for ever when true.
+    /// If true, the node remains a learner and is never promoted.
     pub non_voter: bool,
-    /// Never leads while another voter can.
+    /// If true, the node is never the leader while another voter can be.
     pub leader_ineligible: bool,
-    /// Counts as its version when nodes of a new version take over; empty: [`PeerInfo::version`] does.
+    /// The version that upgrade migration uses for this node; if empty, it uses [`PeerInfo::version`].
     pub upgrade_version: String,
-    /// Of the nodes of one zone one votes; empty: in no zone.
+    /// The node's redundancy zone, or empty for none. One node of each zone votes.
     pub redundancy_zone: String,
 }
 
@@ -81,7 +81,7 @@ pub(crate) type RpcError = openraft::errors::RPCError<TypeConfig>;
 pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
 pub(crate) type AppendResult = openraft::raft::StreamAppendResult<TypeConfig>;
 
-/// A log id from its parts.
+/// Builds a log ID from its parts.
 pub(crate) fn log_id(term: u64, node: u64, index: u64) -> LogId {
     LogId::new(
         LeaderId {
@@ -92,13 +92,13 @@ pub(crate) fn log_id(term: u64, node: u64, index: u64) -> LogId {
     )
 }
 
-/// Time since an instant of openraft's.
+/// Time elapsed since an openraft instant.
 pub(crate) fn age(instant: &openraft::alias::SerdeInstantOf<TypeConfig>) -> Duration {
     use openraft::Instant as _;
     instant.elapsed()
 }
 
-/// Bytes of the command in an entry.
+/// Size in bytes of the command in an entry; 0 for other entries.
 pub(crate) fn payload_size(payload: &RaftPayload) -> usize {
     match payload {
         openraft::EntryPayload::Normal(command) => command.0.len(),

@@ -1,10 +1,9 @@
 //! Prost forms of openraft's types, for disk and for the wire: our bytes never depend on openraft's own encodings.
 //!
-//! In: prost messages that came from a disk or a peer. Out: openraft values, or an error; nothing is assumed.
+//! In: prost messages from a disk or a peer, which are not assumed to be valid. Out: openraft values, or an error.
 //!
 //! Invariants
-//! - Field numbers are never reused. What is added must be safe to ignore, or goes with a new version number of its
-//!   container (record version on disk, protocol version on the wire).
+//! - Field numbers are never reused. An added field must be safe to ignore, or come with a new version number of its container (record version on disk, protocol version on the wire).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +16,7 @@ use crate::types::{
     command::EncodedCommand, log_id,
 };
 
-/// Why a message does not stand for a valid value.
+/// Why a message does not convert to a valid value.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProtoError {
     #[error("a message cannot be decoded")]
@@ -278,7 +277,7 @@ impl From<&RaftEntry> for EntryProto {
     }
 }
 
-/// Reads an entry.
+/// Converts and validates a log entry.
 pub(crate) fn entry_from_proto(proto: EntryProto) -> Result<RaftEntry, ProtoError> {
     let log_id = proto
         .log_id

@@ -1,55 +1,53 @@
-//! Restores: another key space is staged beside the live one and takes its place in one step.
+//! Restores: a new key space is staged beside the live one, and replaces it in one step.
 //!
 //! ```text
 //! Begin ─► Chunk 0 ─► Chunk 1 ─► … ─► Commit: the staged family is live
 //!                 └──────────────────► Abort: nothing has changed
 //! ```
-//! In: steps from the log. Out: whether a step fits what is staged.
+//! In: steps from the log. Out: whether a step matches the staged data.
 //!
 //! Invariants
 //! - Nothing of a restore is visible before its commit, and everything is after it: one pointer changes, whatever the
 //!   size of the data.
-//! - A commit that does not fit what is staged (a chunk is missing, came twice, or differs) changes nothing.
-//! - A restored row gets the log index of its chunk: an index of its former life could name another value here.
-//! - A commit whose outcome was lost may be applied as long as nothing is ordered behind it. So only an abort's outcome tells what came
-//!   of it, never a look at the state.
+//! - A commit that does not match the staged data (a chunk is missing, duplicated or different) changes nothing.
+//! - A restored row gets the log index of its chunk, since its original index could identify another value here.
+//! - A commit whose outcome was lost may still be applied until a later entry is ordered after it. So only the outcome of an abort reveals the result; reading the state does not.
 
 use std::fmt;
 
 use bytes::Bytes;
 
-/// One step of a restore. `id` tells the steps of one restore from those of another.
+/// One step of a restore. `id` distinguishes the steps of one restore from those of another.
 #[derive(Clone, PartialEq, Eq)]
 pub enum RestoreStep {
-    /// Starts a restore; an unfinished one is given up.
+    /// Starts a restore, and abandons an unfinished one.
     Begin {
-        /// Chosen at random.
+        /// The restore's ID, chosen at random.
         id: [u8; 16],
     },
     /// Stages rows.
     Chunk {
-        /// As at the beginning.
+        /// The ID from `Begin`.
         id: [u8; 16],
-        /// 0, 1, 2, …
+        /// The chunk's sequence number, starting at 0.
         seq: u64,
-        /// Opaque keys and values; each key once in the whole restore.
+        /// Opaque keys and values. Each key occurs once in the whole restore.
         rows: Vec<(Bytes, Bytes)>,
     },
-    /// Replaces the whole key space by what is staged. The command's other operations are carried out on the new one.
+    /// Replaces the whole key space with the staged rows. The command's other operations are applied to the new key space.
     Commit {
-        /// As at the beginning.
+        /// The ID from `Begin`.
         id: [u8; 16],
         /// Number of staged rows.
         rows: u64,
         /// [`RowSum`] of the staged rows.
         checksum: u32,
-        /// The count of puts that the restored data was saved at: the state's own count becomes at least that, because
-        /// the use of the restored keys is counted by it.
+        /// The put count at which the restored data was saved. The state's own count is raised to at least that, because it measures the use of the restored encryption keys.
         puts: u64,
     },
-    /// Forgets what is staged.
+    /// Discards the staged rows.
     Abort {
-        /// As at the beginning.
+        /// The ID from `Begin`.
         id: [u8; 16],
     },
 }
@@ -65,18 +63,18 @@ impl fmt::Debug for RestoreStep {
     }
 }
 
-/// How a restore has ended.
+/// The outcome of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestoreEnd {
-    /// What it had staged has become the data.
+    /// The staged rows have replaced the data.
     Committed,
-    /// Nothing has changed, and nothing of it can change anything any more.
+    /// Nothing has changed, and the restore can no longer be committed.
     Aborted,
-    /// It may still be committed.
+    /// The restore may still be committed.
     Unknown,
 }
 
-/// Count and checksum (CRC-32C over lengths and bytes) of rows in the order they come.
+/// Count and checksum (CRC-32C over lengths and bytes) of rows, in the order in which they are added.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RowSum {
     /// Rows so far.
@@ -86,7 +84,7 @@ pub struct RowSum {
 }
 
 impl RowSum {
-    /// Takes one more row into account.
+    /// Adds one row to the count and the checksum.
     pub fn add(&mut self, key: &[u8], value: &[u8]) {
         self.rows += 1;
         for part in [key, value] {
@@ -101,7 +99,7 @@ impl RowSum {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StagedRestore {
     pub(crate) id: [u8; 16],
-    /// Number of the chunk that must come next.
+    /// Sequence number of the next expected chunk.
     pub(crate) next_seq: u64,
     pub(crate) sum: RowSum,
 }
@@ -125,7 +123,7 @@ impl StagedRestore {
         .concat()
     }
 
-    /// `None`: the bytes are damaged.
+    /// Returns `None` if the bytes are damaged.
     pub(crate) fn decode(stored: &[u8]) -> Option<Self> {
         let (id, rest) = stored.split_first_chunk()?;
         let (next, rest) = rest.split_first_chunk()?;

@@ -1,16 +1,13 @@
-//! The write batcher: hands proposals to openraft, at once when the log is idle and together while it is being written.
+//! The write batcher: submits proposals to openraft, at once when the log is idle and in batches while it is being written.
 //!
-//! In: encoded commands. Out: their outcomes, as openraft gives them.
+//! In: encoded commands. Out: their outcomes from openraft.
 //!
-//! What comes while the log syncs waits for the next sync in any case. Handed over one by one, each of these proposals
-//! costs an append here, a message to every follower and an append there; handed over together they cost that once.
-//! A batch goes when the one before it is durable here and at least half as many proposals wait as are in flight, or when
-//! none is in flight any more: few clients never wait longer than for the log, many share messages and syncs.
+//! A proposal that arrives while the log syncs must wait for the next sync anyway. Submitted one by one, each such proposal costs an append here, a message to every follower and an append there; submitted together they cost that once. A batch is submitted when the previous one is durable here and at least half as many proposals wait as are in flight, or when none is in flight any more. So a few clients never wait longer than for the log, and many clients share messages and syncs.
 //!
 //! Invariants
-//! - A proposal whose caller stops waiting before it is handed over is never handed over: nothing was written.
-//! - Proposals are handed over in the order in which they came, and none waits for the log longer than the batcher was told.
-//! - How many wait is bounded by who admits them.
+//! - A proposal whose caller stops waiting before it is submitted is never submitted, so nothing was written.
+//! - Proposals are submitted in order of arrival, and none waits for the log longer than `max_delay`.
+//! - The caller's admission control bounds the number of waiting proposals.
 
 use std::{
     collections::VecDeque,
@@ -41,15 +38,15 @@ use crate::{
     types::{TypeConfig, command::EncodedCommand},
 };
 
-/// Longest time a proposal waits for the log. A sync takes less, unless the disk is in trouble.
+/// Maximum time that a proposal waits for the log. A sync takes less, unless the disk is unhealthy.
 pub(crate) const MAX_BATCH_DELAY: Duration = Duration::from_millis(10);
-/// Proposals handed over together, about at most.
+/// Approximate maximum number of proposals in one batch.
 const MAX_BATCH_SIZE: usize = 1024;
 
 type OpenraftWriteResult = ClientWriteResult<TypeConfig>;
 pub(crate) type ProposalResponder = OneshotResponder<TypeConfig, OpenraftWriteResult>;
 
-/// What has become of a proposal: nothing yet, nobody wants it, or the number of the batch it was handed over in.
+/// A proposal's state is `WAITING`, `CANCELLED`, or the number of the batch in which it was submitted.
 const WAITING: u64 = 0;
 const CANCELLED: u64 = u64::MAX;
 
@@ -57,14 +54,14 @@ struct QueuedProposal {
     command: EncodedCommand,
     responder: ProposalResponder,
     state: Arc<AtomicU64>,
-    /// What was given up still takes up memory here.
+    /// Held here because a cancelled proposal still uses memory while it is queued.
     _permit: Arc<OwnedSemaphorePermit>,
 }
 
 /// Why a proposal was not queued; nothing was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProposalQueueError {
-    /// Too many wait: Raft does not keep up.
+    /// The queue is full, because Raft does not keep up.
     Full,
     /// Raft has stopped.
     Stopped,
@@ -75,18 +72,18 @@ pub(crate) enum ProposalQueueError {
 pub(crate) enum RaftStoppedError {
     /// Nothing was written.
     BeforeSubmit,
-    /// It may have been written.
+    /// The command may have been written.
     AfterSubmit,
 }
 
-/// The last batch of which a proposal has its outcome.
+/// The newest batch in which a proposal has received its outcome.
 #[derive(Default)]
 struct LastFinishedBatch {
     batch: AtomicU64,
     changed: Notify,
 }
 
-/// Hands proposals over. Clones share it.
+/// Submits proposals to openraft in batches. Clones share it.
 #[derive(Clone)]
 pub(crate) struct WriteBatcher {
     queue: mpsc::Sender<QueuedProposal>,
@@ -94,8 +91,7 @@ pub(crate) struct WriteBatcher {
 }
 
 impl WriteBatcher {
-    /// Starts the task that hands over through `submit`, which says whether Raft still takes proposals; `durable` changes
-    /// with every sync of the log. `limit`: proposals that may wait; `longest`: for how long for the log.
+    /// Spawns the task that passes proposals to `submit`, which returns whether Raft still accepts them. `flush_progress` changes with every sync of the log. Up to `capacity` proposals are queued, and each waits for the log at most `max_delay`.
     pub(crate) fn spawn<F>(
         submit: impl Fn(EncodedCommand, ProposalResponder) -> F + Send + Sync + 'static,
         flush_progress: watch::Receiver<FlushProgress>,
@@ -115,10 +111,10 @@ impl WriteBatcher {
         Self { queue, finished }
     }
 
-    /// Queues a command to be handed over. `admitted` is given back when it neither waits nor has to be waited for.
+    /// Queues a command for submission. The batcher holds `permit` until the command leaves the queue.
     ///
     /// # Errors
-    /// Nothing was written.
+    /// If the queue is full or Raft has stopped. Nothing was written.
     pub(crate) fn propose(
         &self,
         command: EncodedCommand,
@@ -144,7 +140,7 @@ impl WriteBatcher {
     }
 }
 
-/// Becomes a proposal's outcome.
+/// A future that resolves to a proposal's outcome.
 pub(crate) struct ProposalTicket {
     receiver: oneshot::Receiver<OpenraftWriteResult>,
     state: Arc<AtomicU64>,
@@ -152,7 +148,7 @@ pub(crate) struct ProposalTicket {
 }
 
 impl ProposalTicket {
-    /// Whether the proposal was never handed over, and never will be.
+    /// Cancels the proposal unless it was submitted. Returns `true` if it was not, and so never will be.
     pub(crate) fn try_cancel(&self) -> bool {
         self.state
             .compare_exchange(WAITING, CANCELLED, Ordering::AcqRel, Ordering::Acquire)
@@ -190,10 +186,11 @@ async fn run<F>(
 {
     let mut pending = Vec::new();
     let mut in_flight = InFlightBatches::default();
-    // What was gathered while a batch was waited for is handed over even if nothing more comes.
+    // Proposals received while waiting for the previous batch are submitted even if no more arrive.
     while !pending.is_empty() || proposals.recv_many(&mut pending, MAX_BATCH_SIZE).await > 0 {
-        // Requests that have arrived, and only wait for a thread, join this batch.
+        // Requests that have arrived but are not yet scheduled join this batch.
         gather(&mut proposals, &mut pending, MAX_BATCH_SIZE).await;
+
         let batch = in_flight.newest_batch + 1;
         let mut submitted = 0;
         flush_progress.mark_unchanged();
@@ -208,7 +205,7 @@ async fn run<F>(
                 continue;
             }
             if !submit(proposal.command, proposal.responder).await {
-                // Raft has stopped for good: it takes nothing more either.
+                // Raft has stopped permanently, so later proposals would fail too.
                 proposal.state.store(CANCELLED, Ordering::Release);
                 return;
             }
@@ -218,13 +215,15 @@ async fn run<F>(
             continue;
         }
         in_flight.push(batch, submitted);
+
+        // Wait until the next batch is due. `next` yields `false` if the batcher must exit.
         let mut is_durable = false;
         let next = async {
             loop {
                 tokio::select! {
                     changed = flush_progress.changed() => match changed {
                         Ok(()) => is_durable = true,
-                        // Gone with the log: nothing is handed over any more.
+                        // The log has closed, so nothing more can be submitted.
                         Err(_) => return false,
                     },
                     () = finished.changed.notified() => {}
@@ -248,32 +247,39 @@ async fn run<F>(
     }
 }
 
-/// Proposals that were handed over and have no outcome yet.
+/// Proposals that were submitted and have no outcome yet.
 #[derive(Default)]
 struct InFlightBatches {
-    /// Number and size of each batch, oldest first.
-    batches: VecDeque<(u64, usize)>,
-    /// In all of them.
+    /// Oldest first.
+    batches: VecDeque<SubmittedBatch>,
+    /// Total number of proposals in `batches`.
     proposals: usize,
-    /// Number of the newest one.
+    /// Number of the last submitted batch.
     newest_batch: u64,
 }
 
+struct SubmittedBatch {
+    number: u64,
+    proposals: usize,
+}
+
 impl InFlightBatches {
-    /// A new batch was handed over.
+    /// Records a newly submitted batch.
     fn push(&mut self, batch: u64, proposals: usize) {
         self.newest_batch = batch;
-        self.batches.push_back((batch, proposals));
+        self.batches.push_back(SubmittedBatch {
+            number: batch,
+            proposals,
+        });
         self.proposals += proposals;
     }
 
-    /// Batch `last` and those before count as done. Outcomes come in order, but for refusals: a node that refuses does not
-    /// lead, and writes nothing.
+    /// Marks `last_batch` and all earlier batches as finished. Outcomes arrive in order, except for rejections: a node that rejects a proposal is not the leader, and writes nothing.
     fn finish_through(&mut self, last_batch: u64) {
-        while let Some((batch, proposals)) = self.batches.front()
-            && *batch <= last_batch
+        while let Some(oldest) = self.batches.front()
+            && oldest.number <= last_batch
         {
-            self.proposals -= proposals;
+            self.proposals -= oldest.proposals;
             self.batches.pop_front();
         }
     }
@@ -306,12 +312,13 @@ mod tests {
     impl Bench {
         fn new(takes: bool, max_delay: Duration) -> Self {
             let handed = Arc::<Mutex<Vec<(EncodedCommand, ProposalResponder)>>>::default();
-            let (theirs, tasks) = (Arc::clone(&handed), TaskSupervisor::default());
+            let submitted = Arc::clone(&handed);
+            let tasks = TaskSupervisor::default();
             let (flush_progress, progress) = watch::channel(FlushProgress::default());
             let batcher = WriteBatcher::spawn(
                 move |command, responder| {
                     if takes {
-                        lock(&theirs).push((command, responder));
+                        lock(&submitted).push((command, responder));
                     }
                     std::future::ready(takes)
                 },
@@ -339,9 +346,9 @@ mod tests {
             self.try_propose(name).unwrap()
         }
 
-        /// What was handed over, in order.
+        /// The submitted commands, in order.
         async fn handed(&self) -> Vec<Bytes> {
-            // One thread: whoever can run has run when this returns.
+            // The runtime has one thread, so every ready task has run after these yields.
             for _ in 0..20 {
                 tokio::task::yield_now().await;
             }
@@ -430,7 +437,8 @@ mod tests {
         let first = bench.propose("a");
         assert_eq!(bench.handed().await, ["a"]);
         assert!(!first.try_cancel(), "it is handed over");
-        let (second, _third) = (bench.propose("b"), bench.propose("c"));
+        let second = bench.propose("b");
+        let _third = bench.propose("c");
         assert!(second.try_cancel());
         drop(second);
         assert_eq!(
@@ -471,7 +479,7 @@ mod tests {
         let stopped = Bench::new(false, NEVER);
         let ticket = stopped.propose("a");
         assert!(stopped.handed().await.is_empty());
-        // The one that found out may be taken for one that was handed over; those behind it never.
+        // The proposal that found Raft stopped may be reported as submitted; later ones never are.
         assert!(ticket.await.is_err());
         let late = stopped.try_propose("b");
         assert!(matches!(late, Err(ProposalQueueError::Stopped)));

@@ -3,8 +3,8 @@
 //! In: a command, on any node. Out: the outcome that the leader's own caller would get.
 //!
 //! Invariants
-//! - A command is sent once: a connection that breaks behind it makes the outcome unknown, never a second copy.
-//! - The leader takes only what it understands itself: what it cannot decode would stop every node that applies it.
+//! - A command is sent once. If the connection breaks afterwards, the outcome is unknown; no second copy is sent.
+//! - The leader accepts only commands that it can decode: any other would stop every node that applies it.
 
 use std::time::Duration;
 
@@ -30,20 +30,25 @@ impl CommandProposer {
         command: Command,
         deadline: Instant,
     ) -> Result<Applied, ProposeError> {
-        let (role, own_id) = (*self.role.borrow(), self.cluster.raft_id);
+        let role = *self.role.borrow();
+        let own_id = self.cluster.raft_id;
         if role.is_ready_leader {
             return self.propose(command, deadline).await;
         }
+
         command.check_response_size()?;
         let leader = role.leader.filter(|leader| *leader != own_id);
         let (Some(leader), Some(links)) = (leader, &self.cluster.links) else {
             return Err(ProposeError::NotLeader { leader });
         };
+
         let (encoded, time_ms) = self.encode(command);
-        let (len, max) = (encoded.len_without_timestamp(time_ms), self.max_entry_size);
+        let len = encoded.len_without_timestamp(time_ms);
+        let max = self.max_entry_size;
         if len > max {
             return Err(ProposeError::TooLarge { len, max });
         }
+
         let wait = deadline.saturating_duration_since(Instant::now());
         let call = PeerCall::Propose(ProposeCall {
             command: encoded.0,
@@ -57,6 +62,7 @@ impl CommandProposer {
                 .record(seconds(started_at.elapsed())),
             Ok(_) | Err(_) => instruments().forwarded_command_failed.increment(1),
         }
+
         match response {
             Ok(PeerReply::Proposed(reply)) => reply_to_result(reply, len),
             Ok(PeerReply::Failed(_) | PeerReply::NotLeader(_))
@@ -75,7 +81,7 @@ impl CommandProposer {
         let encoded = EncodedCommand(call.command);
         let deadline = Instant::now() + Duration::from_millis(call.wait_ms).min(MAX_FORWARDED_WAIT);
         let outcome = match Command::decode_timed(&encoded) {
-            // Of a newer version: it can wait until this node does not lead any more.
+            // A command of a newer version has to wait until this node is no longer the leader.
             Err(_) => Err(ProposeError::NotLeader { leader: None }),
             Ok((command, time_ms)) => {
                 let encoded = if time_ms == 0 {
@@ -87,6 +93,7 @@ impl CommandProposer {
                 self.propose_encoded(encoded, max, deadline).await
             }
         };
+
         let mut original_response = None;
         let outcome = match outcome {
             Ok(applied) => {
@@ -108,9 +115,10 @@ impl CommandProposer {
             Err(ProposeError::TooLarge { max, .. }) => {
                 ProposeOutcome::TooLarge(u64::try_from(max).unwrap_or(u64::MAX))
             }
-            // Stopped as it is, it may have written the command.
+            // Even a node that has failed may have written the command.
             Err(ProposeError::Unknown | ProposeError::Fatal(_)) => ProposeOutcome::Unknown(true),
         };
+
         ProposeReply {
             outcome: Some(outcome),
             first_answer: original_response,
@@ -118,7 +126,7 @@ impl CommandProposer {
     }
 }
 
-/// Nobody waits longer for a command, whatever a peer says.
+/// Upper bound on the wait for a forwarded command, whatever the peer requests.
 const MAX_FORWARDED_WAIT: Duration = Duration::from_secs(600);
 
 fn reply_to_result(reply: ProposeReply, len: usize) -> Result<Applied, ProposeError> {
@@ -145,7 +153,7 @@ fn reply_to_result(reply: ProposeReply, len: usize) -> Result<Applied, ProposeEr
             len,
             max: usize::try_from(max).unwrap_or(usize::MAX),
         }),
-        // An answer that a newer version gives: it may stand for anything.
+        // `None` is an outcome of a newer version, which could mean anything.
         Some(ProposeOutcome::Unknown(_)) | None => Err(ProposeError::Unknown),
     }
 }

@@ -1,8 +1,8 @@
-//! A command on its way into the log: admission, batching, and forwarding to the leader.
+//! The write path into the log: admission, batching, and forwarding to the leader.
 //!
 //! Invariants
 //! - A proposal's outcome is one of: nothing written, committed, unknown, fatal.
-//! - The bytes in flight are bounded, also those whose proposer no longer waits.
+//! - The bytes in flight are bounded, including those whose proposer has stopped waiting.
 
 pub(crate) mod batcher;
 mod forward;
@@ -31,13 +31,12 @@ use crate::{
     writes::batcher::{ProposalQueueError, ProposalTicket, RaftStoppedError, WriteBatcher},
 };
 
-/// Bytes of commands proposed here that may wait for their outcome; beyond that proposals get `Busy`.
+/// Maximum total size of the commands proposed here that await their outcome. Further proposals get `Busy`.
 const MAX_IN_FLIGHT_BYTES: usize = 256 << 20;
 /// Admission is counted in units of this many bytes.
 const BYTES_PER_PERMIT: usize = 1 << 10;
-/// Units of admission a node has.
 const MAX_PERMITS: usize = MAX_IN_FLIGHT_BYTES / BYTES_PER_PERMIT;
-/// Largest value that [`crate::Options::max_entry_size`] may have: an append frame holds a chunk and one such entry.
+/// Upper bound on [`crate::RaftOptions::max_entry_size`]: an append frame must hold a chunk plus one such entry.
 pub(crate) const MAX_ENTRY_SIZE: usize = 4 << 20;
 
 /// Proposes commands.
@@ -88,7 +87,7 @@ impl CommandProposer {
         self.clock.store(clock.map(Arc::new));
     }
 
-    /// With this node's time, if it stamps commands. Returns that time too.
+    /// Encodes `command` with this node's time, if a clock is set. Also returns that time, or 0.
     fn encode(&self, command: Command) -> (EncodedCommand, u64) {
         let time_ms = self.clock.load().as_deref().map_or(0, |clock| clock());
         (command.encode_timed(time_ms), time_ms)
@@ -106,7 +105,7 @@ impl CommandProposer {
         deadline: Instant,
     ) -> Result<Applied, ProposeError> {
         command.check_response_size()?;
-        // A restored row may be as large as another cluster's entries were.
+        // A restored row may be as large as the source cluster's entries were.
         let max = match command.restore_step() {
             Some(_) => MAX_ENTRY_SIZE,
             None => self.max_entry_size,
@@ -126,7 +125,7 @@ impl CommandProposer {
             .await
     }
 
-    /// See [`crate::Raft::propose`]; `max`: largest size, bytes.
+    /// See [`crate::Raft::propose`]. `max` is the size limit in bytes.
     pub(crate) async fn propose_encoded(
         &self,
         (encoded, time_ms): (EncodedCommand, u64),
@@ -141,6 +140,7 @@ impl CommandProposer {
         if Instant::now() >= deadline {
             return Err(ProposeError::Busy);
         }
+
         let permits = u32::try_from(len / BYTES_PER_PERMIT + 1).unwrap_or(u32::MAX);
         match self.vitals.backpressure() {
             None => {}
@@ -161,6 +161,7 @@ impl CommandProposer {
                 instruments().rejected_busy.increment(1);
                 ProposeError::Busy
             })?;
+
         let started_at = Instant::now();
         // Directly after an election the leader's lease is not confirmed yet; one heartbeat confirms it.
         let retry_until = Instant::now() + self.cluster.timing.heartbeat;
@@ -192,6 +193,7 @@ impl CommandProposer {
                 return Err(self.stopped_error(RaftStoppedError::BeforeSubmit));
             }
         };
+
         let mut pending = InFlightProposal {
             ticket: Some(ticket),
             permit,
@@ -203,6 +205,7 @@ impl CommandProposer {
             }
             leader = self.wait_until_deposed() => Err(ProposeError::NotLeader { leader }),
         };
+
         match outcome {
             Err(nothing_written) if pending.try_cancel() => Err(nothing_written),
             Err(_) => Err(ProposeError::Unknown),
@@ -224,15 +227,14 @@ impl CommandProposer {
         }
     }
 
-    /// Resolves when another node has led for a while. By then openraft has said what became of the proposals that were made here,
-    /// unless it waits for the disk to save its vote.
+    /// Resolves once another node has been the leader for a while. By then openraft has reported the outcome of this node's proposals, unless it is waiting for the disk to save its vote.
     async fn wait_until_deposed(&self) -> Option<u64> {
         let own_id = self.cluster.raft_id;
         let is_led_by_other = |role: &RaftRole| role.leader.is_some_and(|leader| leader != own_id);
         let mut role = self.role.clone();
         loop {
             if role.wait_for(is_led_by_other).await.is_err() {
-                // Raft stops, which the proposal learns by itself.
+                // Raft is stopping, which the proposal's ticket reports.
                 std::future::pending::<()>().await;
             }
             tokio::time::sleep(self.cluster.timing.election_min).await;
@@ -254,8 +256,7 @@ impl CommandProposer {
     }
 }
 
-/// A proposal in flight. When nobody waits for its outcome any more it still counts as in flight until it has one: what may
-/// yet be applied is bounded, not only what is waited for.
+/// A proposal in flight. If its caller stops waiting, it keeps its permit until it has an outcome, so that the limit covers everything that may still be applied.
 struct InFlightProposal<'a> {
     ticket: Option<ProposalTicket>,
     permit: &'a Arc<OwnedSemaphorePermit>,

@@ -1,25 +1,23 @@
-//! Autopilot's decisions: a pure function of what the leader sees.
+//! Autopilot's decisions: a pure function of the leader's view of the cluster.
 //!
-//! In: the membership, how far and how healthy each node is, the operator's settings. Out: at most one action.
+//! In: the membership, each node's progress and health, the operator's settings. Out: at most one action.
 //!
 //! Rules, in order
 //! 1. A change that a former leader left half done is finished.
-//! 2. Of several nodes with one name the newest Raft id is meant: an older learner of that name is dropped.
-//! 3. A voter that is marked as a non-voter gives up its vote.
-//! 4. Nodes of a new version take over from those of an old one when there are enough of them ([`upgrade`]).
-//! 5. A learner that may vote, has caught up and is stable, is promoted; a voter of its name leaves in the same change.
-//!    A learner that may not vote takes its name's place likewise. Of a redundancy zone one votes ([`zones`]).
-//!    While a voter is silent, a learner takes over its vote instead of adding one.
-//! 6. Nodes that have been silent for long are removed, if the operator wants that. Of an even number of voters a silent one is demoted.
-//! 7. Leadership goes to a node that should rather have it ([`transfer_target`]).
+//! 2. If several nodes have the same name, the highest Raft ID is the current one: an older learner with that name is dropped.
+//! 3. A voter that is marked as a non-voter is demoted.
+//! 4. Nodes of a new version replace voters of an old one when there are enough of them ([`upgrade`]).
+//! 5. A learner that may vote, has caught up and is stable is promoted; a voter with the same name is removed in the same change. A non-voter replaces a voter with the same name likewise. Each redundancy zone has one voter ([`zones`]). While a voter is silent, a learner takes over its vote instead of adding one.
+//! 6. Dead nodes are removed, if the operator has enabled that. If the number of voters is even, a silent one is demoted.
+//! 7. Leadership is transferred to a preferred node, if there is one ([`transfer_target`]).
 //!
 //! Invariants (property-tested)
-//! - Same view, same action; carrying the actions out ends in a state in which there is nothing left to do.
-//! - The leader is never removed. After every action a majority of the voters answers, if one did before.
-//! - A silent node is only removed while at least `min_quorum` voters stay.
-//! - What was never heard of is not dead before a new leader has waited for it as long as for one that fell silent.
+//! - The same view gives the same action, and executing the actions ends in a state that needs no further action.
+//! - The leader is never removed. After every action a majority of the voters is responsive, if it was before.
+//! - A silent node is only removed if at least `min_quorum` voters remain.
+//! - A node that never responded is not dead until a new leader has waited for it as long as for one that fell silent.
 //!
-//! Source: the shape, and the rule that a young leader does not wait for stability, are hashicorp/raft-autopilot's.
+//! Source: the structure, and the rule that a recently elected leader does not wait for stability, are from hashicorp/raft-autopilot.
 
 #[cfg(test)]
 mod tests;
@@ -41,23 +39,23 @@ use crate::types::{Membership, PeerInfo, error::MembershipError};
 
 /// A learner this many entries behind, or fewer, has caught up.
 pub(crate) const MAX_CAUGHT_UP_LAG_ENTRIES: u64 = 100;
-/// Nothing is weighed against redundancy below this many voters.
+/// Below this many voters the cluster tolerates no failure, so adding a voter takes precedence over other goals.
 const MIN_REDUNDANT_VOTERS: usize = 3;
 
-/// What the operator wants of autopilot; names and defaults are Vault's.
+/// The operator's autopilot configuration; names and defaults are Vault's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftAutopilotSettings {
     /// Whether silent nodes are removed.
     pub cleanup_dead_servers: bool,
     /// For how long a node must have been silent to be removed.
     pub dead_server_last_contact_threshold: Duration,
-    /// A node silent for longer is not healthy.
+    /// A node that is silent for longer is unhealthy.
     pub last_contact_threshold: Duration,
-    /// A node further behind is not healthy; entries.
+    /// A node that is more entries behind is unhealthy.
     pub max_trailing_logs: u64,
-    /// Voters that must stay when silent ones are removed.
+    /// The number of voters that must remain when silent ones are removed.
     pub min_quorum: u64,
-    /// How long a node must have been healthy to get a vote.
+    /// How long a node must have been healthy before it is promoted.
     pub server_stabilization_time: Duration,
     /// Whether nodes of a new version are treated like any other.
     pub disable_upgrade_migration: bool,
@@ -77,56 +75,56 @@ impl Default for RaftAutopilotSettings {
     }
 }
 
-/// How one member is doing, as the leader knows.
+/// The replication progress and health of one member, as the leader sees them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MemberProgress {
-    /// The last entry known to be on it.
+    /// Index of the last entry known to be replicated to the member.
     pub(crate) matched: Option<u64>,
-    /// How long ago it answered.
+    /// Time since the member last responded.
     pub(crate) ack_age: Option<Duration>,
-    /// How long it has been healthy without a break.
+    /// How long the member has been continuously healthy.
     pub(crate) healthy_for: Option<Duration>,
-    /// How long it has been watched without being healthy.
+    /// How long the member has been observed as unhealthy.
     pub(crate) unhealthy_for: Option<Duration>,
 }
 
-/// What the leader sees.
+/// The leader's view of the cluster: the input of [`plan`].
 #[derive(Clone, Debug)]
 pub(crate) struct AutopilotView {
     pub(crate) leader: u64,
     pub(crate) membership: Membership,
     pub(crate) progress: BTreeMap<u64, MemberProgress>,
     pub(crate) last_log_index: u64,
-    /// A member that answered this recently is there.
+    /// A member that responded within this time is responsive.
     pub(crate) max_ack_age: Duration,
-    /// How long this node has led.
+    /// How long this node has been the leader.
     pub(crate) leader_age: Duration,
-    /// Stands in for `autopilot` until that has been read.
+    /// The settings that apply until `autopilot` has been read.
     pub(crate) defaults: RaftAutopilotSettings,
-    /// The operator's settings; `None`: not read yet, so nothing is done that they might forbid.
+    /// The operator's settings. `None` until they are read; no action that they might forbid is planned meanwhile.
     pub(crate) autopilot: Option<RaftAutopilotSettings>,
-    /// Whether leadership may be given away by autopilot now: not just after it came or was offered.
+    /// Whether autopilot may transfer leadership now. False shortly after an election or a transfer attempt.
     pub(crate) may_transfer: bool,
-    /// An operator named this node as the leader a while ago.
+    /// An operator recently chose this node as the leader.
     pub(crate) is_chosen_by_operator: bool,
 }
 
-/// One change.
+/// One change of the membership or the leadership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AutopilotAction {
     /// Leave the joint configuration.
     FinishJoint,
-    /// Remove a learner that another node of its name has taken over from.
+    /// Remove a learner that a newer node with the same name has replaced.
     DropLearner(u64),
-    /// Make a learner a voter and remove the voters it replaces.
+    /// Promote a learner and remove the voters that it replaces.
     Promote { id: u64, replaces: Vec<u64> },
     /// Remove voters whose name now belongs to a node that does not vote.
     RemoveVoters(Vec<u64>),
-    /// Give some the vote and take it from others, who stay as learners.
+    /// Promote some nodes and demote others, which remain as learners.
     Reshape { promote: Vec<u64>, demote: Vec<u64> },
     /// Remove a node that has been silent for too long.
     RemoveDead { id: u64, voter: bool },
-    /// Hand leadership to this voter.
+    /// Transfer leadership to this voter.
     Transfer(u64),
 }
 
@@ -167,14 +165,13 @@ impl AutopilotView {
         self.progress.get(&id).copied().unwrap_or_default()
     }
 
-    /// Whether `id` answers now. The leader does.
+    /// Whether `id` has responded recently. The leader always counts as responsive.
     pub(crate) fn is_responsive(&self, id: u64) -> bool {
         let age = self.progress(id).ack_age;
         id == self.leader || age.is_some_and(|age| age <= self.max_ack_age)
     }
 
-    /// How long nothing has come from `id`; for one that was never heard of, as long as it has been listened for: a node that
-    /// has joined a moment ago is not dead, however old its leader.
+    /// Time since `id` last responded. For a node that never has, the time for which it has been observed: a node that has just joined is not dead, however long the leader has been in office.
     pub(crate) fn time_since_contact(&self, id: u64) -> Duration {
         if id == self.leader {
             return Duration::ZERO;
@@ -184,11 +181,11 @@ impl AutopilotView {
             unhealthy_for,
             ..
         } = self.progress(id);
-        // One that was never heard of has never been healthy.
+        // A node that never responded has never been healthy.
         ack_age.or(unhealthy_for).unwrap_or(self.leader_age)
     }
 
-    /// Entries `id` lacks.
+    /// The number of entries that `id` is behind the leader.
     pub(crate) fn lag(&self, id: u64) -> u64 {
         if id == self.leader {
             return 0;
@@ -203,7 +200,7 @@ impl AutopilotView {
             && self.lag(id) <= MAX_CAUGHT_UP_LAG_ENTRIES
     }
 
-    /// Whether `id` has been healthy for `time`.
+    /// Whether `id` has been continuously healthy for `duration`.
     fn has_been_healthy_for(&self, id: u64, duration: Duration) -> bool {
         id == self.leader
             || self
@@ -212,8 +209,7 @@ impl AutopilotView {
                 .is_some_and(|age| age >= duration)
     }
 
-    /// Whether `id` may get a vote as far as its health goes. A leader too young to have watched for that long, and a
-    /// cluster that has no redundancy yet, do not wait.
+    /// Whether `id` is healthy enough to be promoted. The stabilization time is waived if the leader is too new to have observed it, or the cluster has no redundancy yet.
     fn is_stable(&self, id: u64) -> bool {
         let stabilization_time = self.settings().server_stabilization_time;
         self.has_caught_up(id)
@@ -222,7 +218,7 @@ impl AutopilotView {
                 || self.has_been_healthy_for(id, stabilization_time))
     }
 
-    /// Whether a majority of `voters` answers.
+    /// Whether a majority of `voters` is responsive.
     pub(crate) fn is_quorate(&self, voters: &BTreeSet<u64>) -> bool {
         let responsive = voters.iter().filter(|id| self.is_responsive(**id)).count();
         !voters.is_empty() && responsive >= majority(voters.len())
@@ -254,7 +250,7 @@ impl AutopilotView {
     }
 
     fn plan_promotion(&self) -> Option<AutopilotAction> {
-        // Of several the newest version first: an older one may not be wanted any more then.
+        // Newest version first: after its promotion, a learner of an older version may no longer be needed.
         let mut learners: Vec<u64> = self.learners().collect();
         learners.sort_by(|a, b| {
             let version = |id: &u64| self.info(*id).map(upgrade::effective_version);
@@ -269,6 +265,7 @@ impl AutopilotView {
         if !self.has_caught_up(id) {
             return None;
         }
+
         let info = self.info(id)?;
         let has_same_name = |voter: &u64| {
             self.info(*voter)
@@ -280,11 +277,13 @@ impl AutopilotView {
             .filter(|voter| *voter < id && *voter != self.leader)
             .filter(has_same_name)
             .collect();
+
         if info.non_voter {
             let remaining = without(&self.voters(), &replaces);
             let can_remove = !replaces.is_empty() && self.is_quorate(&remaining);
             return can_remove.then_some(AutopilotAction::RemoveVoters(replaces));
         }
+
         if !replaces.is_empty() {
             let mut new_voters = without(&self.voters(), &replaces);
             new_voters.insert(id);
@@ -292,14 +291,16 @@ impl AutopilotView {
                 .is_quorate(&new_voters)
                 .then_some(AutopilotAction::Promote { id, replaces });
         }
+
         if !self.is_stable(id) {
             return None;
         }
         let promotion = zones::plan_promotion(self, id)?;
-        // It replaces the silent voter of its zone, whatever its version.
+        // The learner replaces the silent voter of its zone, whatever its version.
         if matches!(promotion, AutopilotAction::Reshape { .. }) {
             return Some(promotion);
         }
+
         // A fourth voter beside a dead one would raise the quorum from two to three, and the next node to be replaced would take the
         // cluster down.
         let voters = self.voters();
@@ -311,21 +312,23 @@ impl AutopilotView {
         Some(promotion)
     }
 
-    /// An even number of voters tolerates no more failures than one voter less, and a silent one uses up that tolerance. It is what
-    /// remains when a new node was promoted before the old one stopped. An odd number is the operator's choice, and never shrinks.
+    /// An even number of voters tolerates no more failures than one voter less, and a silent voter uses up that tolerance. This state arises when a new node was promoted before the old one stopped. An odd number is the operator's choice, and never shrinks.
     fn demote_extra_silent_voter(&self) -> Option<AutopilotAction> {
         let count = self.voters().len();
         let has_extra = count.is_multiple_of(2) && count > self.min_voters();
-        has_extra.then(|| self.demote_silent_voter(Vec::new()))?
+        if !has_extra {
+            return None;
+        }
+        self.demote_silent_voter(Vec::new())
     }
 
-    /// The number of voters that autopilot keeps.
+    /// The minimum number of voters that autopilot keeps.
     fn min_voters(&self) -> usize {
         let min_quorum = usize::try_from(self.settings().min_quorum).unwrap_or(usize::MAX);
         min_quorum.max(MIN_REDUNDANT_VOTERS)
     }
 
-    /// Demotes the voter that has been silent longest, and promotes `promote` in the same change. It stays a member, as a learner.
+    /// Demotes the voter that has been silent longest, and promotes `promote` in the same change. The demoted node remains as a learner.
     fn demote_silent_voter(&self, promote: Vec<u64>) -> Option<AutopilotAction> {
         let threshold = self.autopilot.as_ref()?.last_contact_threshold;
         let voters = self.voters();
@@ -338,12 +341,13 @@ impl AutopilotView {
             .max_by_key(|voter| self.time_since_contact(*voter))?;
         let mut new_voters = without(&voters, &[silent]);
         new_voters.extend(&promote);
-        // The change is committed by the voters before it, too.
-        (self.is_quorate(&voters) && self.is_quorate(&new_voters)).then(|| {
-            AutopilotAction::Reshape {
-                promote,
-                demote: vec![silent],
-            }
+        // Committing the change needs a quorum of the old voters too.
+        if !self.is_quorate(&voters) || !self.is_quorate(&new_voters) {
+            return None;
+        }
+        Some(AutopilotAction::Reshape {
+            promote,
+            demote: vec![silent],
         })
     }
 
@@ -369,10 +373,10 @@ impl AutopilotView {
         Some(AutopilotAction::RemoveDead { id, voter: true })
     }
 
-    /// Why the vote of `ids` cannot be given up, if it cannot.
+    /// Checks that a responsive quorum remains if `ids` stop voting.
     ///
     /// # Errors
-    /// `Quorum`, in words for the operator.
+    /// `Quorum`, with a message for the operator.
     pub(crate) fn check_quorum_without(&self, ids: &[u64]) -> Result<(), MembershipError> {
         let voters = self.voters();
         let remaining = without(&voters, ids);
@@ -392,14 +396,15 @@ impl AutopilotView {
             .filter(|id| self.is_responsive(**id))
             .count();
         Err(MembershipError::Quorum(format!(
-            "it would leave {} voters, of which {responsive} are reachable: fewer than the {} that a quorum needs",
+            "it would leave {} voters, of which {responsive} are reachable: fewer than the {} \
+             that a quorum needs",
             remaining.len(),
             majority(remaining.len()),
         )))
     }
 }
 
-/// Votes that decide among `voters`.
+/// The size of a majority of `voters` nodes.
 pub(crate) fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }

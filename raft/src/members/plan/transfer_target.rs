@@ -1,24 +1,31 @@
 //! Chooses the target of a leadership transfer, whether requested or autopilot's own.
 //!
 //! Invariants
-//! - A node that is marked ineligible is never chosen, except by a leader that stops and has no other voter to choose.
-//! - Leadership never goes from a newer version to an older one unless an operator names the node, or there is no other.
+//! - A node that is marked ineligible is never chosen, except by a leader that is stopping and has no other voter to choose.
+//! - Leadership never moves from a newer version to an older one unless an operator names the node, or there is no other candidate.
 
 use super::{AutopilotView, has_newer_version, upgrade::effective_version};
 use crate::types::{PeerInfo, error::TransferError};
 
-/// Who is wanted.
+/// The requested target of a leadership transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TransferTarget {
-    /// The best one that is eligible.
+    /// The best eligible voter.
     BestEligible,
-    /// The best one; an ineligible one is better than nobody.
+    /// The best eligible voter or, if there is none, the best ineligible one.
     AnyVoter,
-    /// The node of this name.
+    /// The node with this name.
     Named(String),
 }
 
-/// Whether it went as wanted: `target` was asked to take over and `leader` leads. The voters can elect another one meanwhile.
+/// Whether voters that are marked `leader_ineligible` are candidates.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IneligibleVoters {
+    Exclude,
+    Include,
+}
+
+/// Checks the elected `leader` against the request. While `target` is asked to take over, the voters can elect another node.
 pub(crate) fn check_transfer_result(
     view: &AutopilotView,
     requested: &TransferTarget,
@@ -38,7 +45,7 @@ pub(crate) fn check_transfer_result(
     }
 }
 
-/// The voter to hand leadership to, without those `tried`.
+/// Chooses the voter to transfer leadership to. Unless a node is named, those in `tried` are skipped.
 pub(crate) fn choose_transfer_target(
     view: &AutopilotView,
     requested: &TransferTarget,
@@ -47,10 +54,10 @@ pub(crate) fn choose_transfer_target(
     match requested {
         TransferTarget::Named(name) => validate_named_target(view, name),
         TransferTarget::BestEligible => {
-            best_candidate(view, tried, false).ok_or(TransferError::NoTarget)
+            best_candidate(view, tried, IneligibleVoters::Exclude).ok_or(TransferError::NoTarget)
         }
-        TransferTarget::AnyVoter => best_candidate(view, tried, false)
-            .or_else(|| best_candidate(view, tried, true))
+        TransferTarget::AnyVoter => best_candidate(view, tried, IneligibleVoters::Exclude)
+            .or_else(|| best_candidate(view, tried, IneligibleVoters::Include))
             .ok_or(TransferError::NoTarget),
     }
 }
@@ -62,12 +69,14 @@ fn validate_named_target(view: &AutopilotView, name: &str) -> Result<u64, Transf
             .filter(|(_, info)| info.name == name)
     };
     let voters = view.voters();
-    // After a node was wiped there can be two of its name: the one that votes.
+    // After a node was wiped, two members can have its name. Prefer the voter.
     let (id, info) = members()
         .find(|(id, _)| voters.contains(id))
         .or_else(|| members().next())
         .ok_or_else(|| TransferError::Unknown(name.to_owned()))?;
-    let (id, name) = (*id, name.to_owned());
+    let id = *id;
+    let name = name.to_owned();
+
     if id == view.leader {
         return Err(TransferError::LeadsAlready(name));
     }
@@ -87,15 +96,20 @@ fn validate_named_target(view: &AutopilotView, name: &str) -> Result<u64, Transf
     Ok(id)
 }
 
-fn best_candidate(view: &AutopilotView, tried: &[u64], allow_ineligible: bool) -> Option<u64> {
+/// Prefers the newest version, then the smallest lag, then the highest Raft ID.
+fn best_candidate(
+    view: &AutopilotView,
+    tried: &[u64],
+    ineligible: IneligibleVoters,
+) -> Option<u64> {
     caught_up_voters(view)
         .filter(|(id, _)| !tried.contains(id))
-        .filter(|(_, info)| allow_ineligible || !info.leader_ineligible)
+        .filter(|(_, info)| ineligible == IneligibleVoters::Include || !info.leader_ineligible)
         .max_by_key(|(id, info)| (effective_version(info), u64::MAX - view.lag(*id), *id))
         .map(|(id, _)| id)
 }
 
-/// Other voters that answer and are near enough.
+/// The other voters that are responsive and at most `max_trailing_logs` entries behind.
 fn caught_up_voters(view: &AutopilotView) -> impl Iterator<Item = (u64, &PeerInfo)> {
     let max_lag = view.settings().max_trailing_logs;
     view.membership
@@ -105,13 +119,13 @@ fn caught_up_voters(view: &AutopilotView) -> impl Iterator<Item = (u64, &PeerInf
         .filter_map(|id| Some((id, view.info(id)?)))
 }
 
-/// A voter that should rather lead than this node.
+/// A voter that should be the leader instead of this node, if any.
 pub(super) fn preferred_leader(view: &AutopilotView) -> Option<u64> {
     if !view.may_transfer {
         return None;
     }
     let own_info = view.info(view.leader)?;
-    let candidate = best_candidate(view, &[], false)?;
+    let candidate = best_candidate(view, &[], IneligibleVoters::Exclude)?;
     let candidate_info = view.info(candidate)?;
     if !view.voters().contains(&view.leader) || own_info.non_voter || own_info.leader_ineligible {
         return Some(candidate);

@@ -1,11 +1,8 @@
-//! Taking a new version into use by replacing nodes.
+//! Upgrade migration: moves the cluster to a new version by replacing nodes.
 //!
-//! New nodes of a new version stay without a vote until there are as many of them as voters of older versions. Then one
-//! change gives them the vote and takes it from the old ones, and leadership follows. A cluster whose nodes are upgraded
-//! in place has no new nodes, so nothing of this happens there. Where old nodes go before that, a new one takes over the vote
-//! of each: quorum comes before a uniform version.
+//! Added nodes of a new version remain learners until there are as many of them as voters of older versions. Then one change promotes them and demotes the old ones, and a leadership transfer follows. A cluster that is upgraded in place adds no nodes, so it has no migration. If old nodes go away earlier, a new node takes over the vote of each: quorum takes precedence over a uniform version.
 //!
-//! Source: Vault Enterprise's automated upgrades; the order (leader last) and the least number of voters are ours.
+//! Source: Vault Enterprise's automated upgrades; the order (leader last) and the minimum number of voters are ours.
 
 use std::collections::BTreeSet;
 
@@ -14,36 +11,39 @@ use semver::Version;
 use super::{AutopilotAction, AutopilotView, MIN_REDUNDANT_VOTERS, without};
 use crate::types::PeerInfo;
 
-/// The version a node counts as: the operator's word for it, or the program's own. One that does not parse is the
-/// lowest.
+/// A node's configured `upgrade_version` or, without one, its software version. A version that does not parse is `None`, which sorts lowest.
 pub(crate) fn effective_version(info: &PeerInfo) -> Option<Version> {
-    let configured = Some(info.upgrade_version.as_str()).filter(|text| !text.is_empty());
-    Version::parse(configured.unwrap_or(&info.version)).ok()
+    let version = if info.upgrade_version.is_empty() {
+        &info.version
+    } else {
+        &info.upgrade_version
+    };
+    Version::parse(version).ok()
 }
 
-/// Whether `a` counts as a newer version than `b`.
+/// Whether the effective version of `a` is newer than that of `b`.
 pub(crate) fn has_newer_version(a: &PeerInfo, b: &PeerInfo) -> bool {
     effective_version(a) > effective_version(b)
 }
 
-/// Nodes of the newest version and of older ones; lists hold Raft ids.
+/// The state of an upgrade migration. The lists hold Raft IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AutopilotUpgradeStatus {
-    /// Vault's words: `idle`, `await-new-voters`, `promoting`, `leader-transfer`, `await-server-removal`, `disabled`.
+    /// One of Vault's values: `idle`, `await-new-voters`, `promoting`, `leader-transfer`, `await-server-removal`, `disabled`.
     pub status: &'static str,
-    /// The newest version there is.
+    /// The newest version in the cluster.
     pub target_version: String,
-    /// Voters of that version.
+    /// Voters of the target version.
     pub target_voters: Vec<u64>,
-    /// Others of that version.
+    /// Learners and non-voters of the target version.
     pub target_non_voters: Vec<u64>,
     /// Voters of older versions.
     pub other_voters: Vec<u64>,
-    /// Others of older versions.
+    /// Learners and non-voters of older versions.
     pub other_non_voters: Vec<u64>,
 }
 
-/// Members by version, and what is being waited for.
+/// Groups the members by version, and reports the phase of the migration.
 pub(crate) fn upgrade_status(view: &AutopilotView) -> AutopilotUpgradeStatus {
     let version = |id: u64| view.info(id).and_then(effective_version);
     let target = view
@@ -52,6 +52,7 @@ pub(crate) fn upgrade_status(view: &AutopilotView) -> AutopilotUpgradeStatus {
         .filter_map(|(_, member)| effective_version(member))
         .max();
     let voters = view.voters();
+
     let mut upgrade = AutopilotUpgradeStatus {
         target_version: target.as_ref().map(Version::to_string).unwrap_or_default(),
         ..AutopilotUpgradeStatus::default()
@@ -65,6 +66,7 @@ pub(crate) fn upgrade_status(view: &AutopilotView) -> AutopilotUpgradeStatus {
         };
         list.push(*id);
     }
+
     let is_awaiting_vote = |id: &u64| view.info(*id).is_some_and(|info| !info.non_voter);
     let leader_is_old = version(view.leader) != target;
     upgrade.status = if view.settings().disable_upgrade_migration {
@@ -87,8 +89,7 @@ pub(crate) fn upgrade_status(view: &AutopilotView) -> AutopilotUpgradeStatus {
     upgrade
 }
 
-/// Whether a learner must wait although it could have a vote: its version is not the voters', and it is not yet, or no
-/// longer, that version's turn.
+/// Whether an otherwise promotable learner must wait because its version differs from the voters': a newer version waits for the migration, and an older one is being replaced.
 pub(super) fn must_defer_promotion(view: &AutopilotView, id: u64) -> bool {
     if view.settings().disable_upgrade_migration {
         return false;
@@ -106,16 +107,17 @@ pub(super) fn must_defer_promotion(view: &AutopilotView, id: u64) -> bool {
     let is_newer = voter_versions().any(|version| version < own_version);
     let is_older = voter_versions().any(|version| version > own_version);
     let has_enough_voters = voters.len() >= view.min_voters();
-    // A single voter is replaced by `migrate`: with two, neither could be stopped.
+    // A single voter is replaced by `plan_upgrade_migration`: with two voters, neither could be stopped.
     (is_newer && (has_enough_voters || voters.len() == 1)) || (is_older && has_enough_voters)
 }
 
-/// The change that gives a new version the votes, if its time has come.
+/// Plans the change that moves the votes to a new version, once enough of its nodes are ready.
 pub(super) fn plan_upgrade_migration(view: &AutopilotView) -> Option<AutopilotAction> {
     let settings = view.autopilot.as_ref()?;
     if settings.disable_upgrade_migration {
         return None;
     }
+
     let voters = view.voters();
     let version = |id: u64| view.info(id).and_then(effective_version);
     let may_vote = |id: &u64| view.info(*id).is_some_and(|info| !info.non_voter);
@@ -126,22 +128,27 @@ pub(super) fn plan_upgrade_migration(view: &AutopilotView) -> Option<AutopilotAc
         .filter(|id| view.has_been_healthy_for(*id, settings.server_stabilization_time))
         .collect();
     let target = ready.iter().map(|id| version(*id)).max()?;
+
     let (current, old): (BTreeSet<u64>, BTreeSet<u64>) =
         voters.iter().partition(|id| version(**id) >= target);
     let promote = one_per_zone(view, &current, ready, |id| version(id) == target);
     let new_voters: BTreeSet<u64> = current.iter().chain(&promote).copied().collect();
+
     let can_migrate = !old.is_empty()
         && !promote.is_empty()
         && new_voters.len() >= old.len()
         && new_voters.len() >= voters.len().min(MIN_REDUNDANT_VOTERS)
         && view.is_quorate(&new_voters);
-    can_migrate.then(|| AutopilotAction::Reshape {
+    if !can_migrate {
+        return None;
+    }
+    Some(AutopilotAction::Reshape {
         promote,
         demote: without(&old, &[]).into_iter().collect(),
     })
 }
 
-/// Those of `ready` that count, and of each redundancy zone only the first, if none of `current` is there.
+/// Selects the candidates in `ready`: all that have no redundancy zone, and the first of each zone that has no node in `current`.
 fn one_per_zone(
     view: &AutopilotView,
     current: &BTreeSet<u64>,

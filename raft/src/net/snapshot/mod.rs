@@ -1,23 +1,22 @@
-//! A snapshot on its way to a member: a connection of its own, so that neither heartbeats nor log entries wait for it.
+//! Snapshot transfer to a member. It uses a connection of its own, so that neither heartbeats nor log entries wait for it.
 //!
 //! ```text
 //! sender                                    receiver
-//! Offer: vote, what it covers, files ─────►
-//!                                  ◄─────── Have: files it has of that name and size, each with its digest
-//! Take: those of them that are the same ──►
+//! Offer: vote, metadata, files ───────────►
+//!                                  ◄─────── Have: digests of its files of that name and size
+//! Take: those of them that are identical ─►
 //! per file: data …, FileEnd(crc32c) ──────►  written, checked, synced
 //! Done ───────────────────────────────────►  verified, linked, opened, claimed, installed
-//!                                  ◄─────── Answer: its vote
+//!                                  ◄─────── Vote: its vote
 //! ```
-//! Either side says `Working` while the other waits for it; the receiver may end it with `Refused` or `Busy` at any time.
+//! Either side sends `Working` while the other waits for it. The receiver may end the transfer with `Refused` or `Busy` at any time.
 //!
 //! Invariants
-//! - Nothing that a peer says becomes a path unless it is a name that RocksDB itself gives to files.
-//! - There is a limit on silence, none on the whole: the transfer may take as long as it makes progress.
+//! - A file name from a peer is used in a path only if it is a name that RocksDB itself gives to files.
+//! - There is an idle timeout but no overall one: the transfer may take any time while it makes progress.
 //! - Memory is bounded by a few chunks, whatever the size of the snapshot.
 //! - Both sides verify every block checksum: the sender before `Take`, since an older receiver does not, and the receiver before it installs.
-//! - Names say nothing: the table files of two nodes have the same names. A file is reused only if its SHA-256 is the
-//!   sender's.
+//! - A name does not identify content: different table files of two nodes have the same names. A file is reused only if its SHA-256 matches the sender's.
 
 #[cfg(any(test, feature = "fuzz"))]
 pub(super) mod fuzz;
@@ -62,15 +61,15 @@ use crate::{
     },
 };
 
-/// Longest silence of the other side.
+/// How long the peer may be silent.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often to say that one is still working.
+/// Interval between `Working` messages.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Bytes of a file in one frame.
 const CHUNK_BYTES: usize = 512 << 10;
-/// Chunks between disk and network.
+/// Chunks buffered between disk and network.
 const MAX_BUFFERED_CHUNKS: usize = 4;
-/// Files of one snapshot; 64 MiB each are 6 TB.
+/// Maximum number of files in a snapshot: 6 TB at 64 MiB each.
 const MAX_FILES: usize = 100_000;
 
 /// One file of a snapshot.
@@ -80,7 +79,7 @@ struct OfferedFile {
     size: u64,
 }
 
-/// What is sent.
+/// The sender's description of a snapshot.
 #[derive(Clone, Debug, PartialEq)]
 struct SnapshotOffer {
     vote: Vote,
@@ -88,7 +87,7 @@ struct SnapshotOffer {
     files: Vec<OfferedFile>,
 }
 
-/// Why an offer is not taken.
+/// Why an offer is rejected.
 #[derive(Debug, thiserror::Error)]
 enum SnapshotOfferError {
     #[error(transparent)]
@@ -150,6 +149,7 @@ impl TryFrom<SnapshotOfferProto> for SnapshotOffer {
         let membership = proto
             .membership
             .ok_or(ProtoError::MissingField("membership"))?;
+
         let names: HashSet<_> = proto.files.iter().map(|file| file.name.as_str()).collect();
         if !names.iter().all(|name| is_database_file(name)) {
             return Err(SnapshotOfferError::InvalidFileName);
@@ -162,6 +162,7 @@ impl TryFrom<SnapshotOfferProto> for SnapshotOffer {
         if !is_well_formed || names.len() > MAX_FILES || total.is_none() {
             return Err(SnapshotOfferError::InvalidFileList);
         }
+
         let file = |file: OfferedFileProto| OfferedFile {
             name: file.name,
             size: file.size,
@@ -177,7 +178,7 @@ impl TryFrom<SnapshotOfferProto> for SnapshotOffer {
     }
 }
 
-/// Whether RocksDB gives a file this name. No separator, no dots but one, nothing that is not ASCII.
+/// Whether `name` is one that RocksDB gives to files. Such a name is ASCII, with no path separator and at most one dot.
 fn is_database_file(name: &str) -> bool {
     let is_number =
         |text: &str| (1..=20).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_digit());
@@ -204,6 +205,7 @@ struct SnapshotPushMessage {
 enum SnapshotPush {
     #[prost(message, tag = "1")]
     Offer(SnapshotOfferProto),
+    /// The files that the receiver is to reuse.
     #[prost(message, tag = "2")]
     Take(ReusedFiles),
     /// The file is complete; CRC-32C of its content.
@@ -212,6 +214,7 @@ enum SnapshotPush {
     /// All files are complete.
     #[prost(bool, tag = "4")]
     Done(bool),
+    /// A keepalive.
     #[prost(bool, tag = "5")]
     Working(bool),
 }
@@ -232,14 +235,16 @@ struct SnapshotReplyMessage {
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 enum SnapshotReply {
+    /// The offered files that the receiver may already have.
     #[prost(message, tag = "1")]
     Have(ExistingFiles),
+    /// A keepalive.
     #[prost(bool, tag = "2")]
     Working(bool),
-    /// It is installed, or not wanted because of this vote.
+    /// The receiver's vote. The snapshot is installed, or not needed, or from an older leader.
     #[prost(message, tag = "3")]
     Vote(VoteProto),
-    /// Why it is not installed, for people to read.
+    /// The snapshot was not installed; a human-readable reason.
     #[prost(string, tag = "4")]
     Refused(String),
     /// Another snapshot is being received.
@@ -292,7 +297,7 @@ fn decode_reply(frame: Frame) -> io::Result<SnapshotReply> {
         return Err(io::Error::other(PeerError::UnexpectedMessage("a reply")));
     }
     let message = SnapshotReplyMessage::decode(frame.body).map_err(io::Error::other)?;
-    // What a newer version says beyond this is no reason to wait longer.
+    // An unknown reply from a newer version is an error, not a reason to keep waiting.
     message
         .answer
         .ok_or_else(|| io::Error::other(PeerError::UnexpectedMessage("a reply of a known kind")))
@@ -312,7 +317,7 @@ fn file_sha256(path: &Path) -> io::Result<Vec<u8>> {
     }
 }
 
-/// A connection on which silence has a limit.
+/// A connection with an idle timeout.
 struct SnapshotConnection(PeerConnection);
 
 impl SnapshotConnection {
@@ -326,7 +331,7 @@ impl SnapshotConnection {
         timeout(IDLE_TIMEOUT, peer::send(&mut self.0, frame)).await?
     }
 
-    /// Sends `frame`, listening meanwhile. Anything heard but a sign of life ends it.
+    /// Sends `frame` while reading from the peer. Returns early with any reply other than a keepalive.
     async fn send_or_receive_reply(&mut self, frame: Frame) -> io::Result<Option<SnapshotReply>> {
         let mut frame = Some(frame);
         loop {
@@ -348,6 +353,7 @@ impl SnapshotConnection {
                 ready!(Pin::new(&mut *connection).poll_flush(cx))?;
                 Poll::Ready(Ok(None))
             });
+
             let received = timeout(IDLE_TIMEOUT, step).await??;
             let reply = received.map(decode_reply).transpose()?;
             if !matches!(reply, Some(SnapshotReply::Working(_))) {
@@ -356,8 +362,7 @@ impl SnapshotConnection {
         }
     }
 
-    /// Waits for `work`, telling the other side now and then that it goes on; the other side has nothing to say
-    /// meanwhile.
+    /// Awaits `work`, sending keepalives meanwhile. The peer may send nothing but keepalives during that time.
     async fn with_keepalive<T>(
         &mut self,
         keepalive: impl Fn() -> Frame,

@@ -1,9 +1,9 @@
 //! Receives a snapshot from the leader.
 //!
 //! Invariants
-//! - One snapshot is received at a time. A leader that is newer, or the same one again, ends what is in flight.
-//! - Files that were received whole before a connection broke are kept for the next attempt of this process.
-//! - Until everything is here, checked and synced, nothing of it is anything but a directory that the next start sweeps.
+//! - One snapshot is received at a time. An offer from a newer leader, or the same one again, cancels the transfer in flight.
+//! - Files that were received completely before a connection broke are kept for this process's next attempt.
+//! - Until all files are received, verified and synced, they exist only in a directory that the next start removes.
 
 use std::{
     collections::HashMap,
@@ -45,14 +45,15 @@ use crate::{
     types::{Vote, damage::damage_reason},
 };
 
-/// Room that must stay when everything is here, bytes.
+/// Disk space that must remain free after the snapshot is received.
 const MIN_FREE_BYTES: u64 = 64 << 20;
 
-/// What is being received.
+/// The state that snapshot transfers to this node share.
 pub(crate) struct IncomingSnapshot {
     slot: Arc<Semaphore>,
+    /// The sender's vote and the cancellation token of the latest transfer.
     current: Mutex<Option<(Vote, CancellationToken)>>,
-    /// Files in the directory that were received whole, with their sizes.
+    /// Files in the directory that were received completely, with their sizes.
     complete_files: Arc<Mutex<HashMap<String, u64>>>,
 }
 
@@ -67,7 +68,7 @@ impl Default for IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
-    /// The right to receive, and what ends it; `None` while a newer leader's snapshot is received.
+    /// Acquires the exclusive permit to receive, and a token that cancels the transfer. Returns `None` while a newer leader's snapshot is being received, or if the previous transfer does not release the permit in time.
     pub(super) async fn acquire(
         &self,
         vote: Vote,
@@ -91,9 +92,9 @@ impl IncomingSnapshot {
 
 /// Why a snapshot was not received.
 pub(super) enum SnapshotReceiveError {
-    /// The other side is gone, or says what makes no sense.
+    /// The connection failed, or the peer violated the protocol.
     Peer(io::Error),
-    /// This side cannot; the other side is told why.
+    /// A failure on this node. The reason is sent to the peer.
     Local(String),
 }
 
@@ -107,7 +108,7 @@ fn local_error(error: &io::Error) -> SnapshotReceiveError {
     SnapshotReceiveError::Local(error.to_string())
 }
 
-/// Takes snapshots from a leader.
+/// Receives and installs snapshots.
 #[derive(Clone)]
 pub(crate) struct SnapshotReceiver {
     pub(crate) cluster: ClusterHandle,
@@ -116,7 +117,7 @@ pub(crate) struct SnapshotReceiver {
 }
 
 impl SnapshotReceiver {
-    /// Receives and installs what node `from` offers on `connection`.
+    /// Receives and installs the snapshot that node `from` offers on `connection`.
     pub(crate) async fn serve(&self, connection: PeerConnection, from: u64) -> io::Result<()> {
         let mut stream = SnapshotConnection(connection);
         let Some(SnapshotPush::Offer(proto)) = decode_push(stream.next_frame().await?)? else {
@@ -133,6 +134,7 @@ impl SnapshotReceiver {
                     .await;
             }
         };
+
         if let Some(vote) = self.vote_if_not_needed(&offer) {
             return stream
                 .send(reply_frame(SnapshotReply::Vote((&vote).into())))
@@ -141,12 +143,14 @@ impl SnapshotReceiver {
         let Some((permit, cancelled)) = self.incoming.acquire(offer.vote).await else {
             return stream.send(reply_frame(SnapshotReply::Busy(true))).await;
         };
-        // However this ends.
+        // Marks the transfer as finished, however this function returns.
         let _cancel_on_drop = cancelled.clone().drop_guard();
+
         let index = offer.meta.last_log_id.map_or(0, |id| id.index);
         tracing::info!(node = from, index, "receiving a snapshot");
         let receiving = self.receive(&mut stream, offer, permit);
         let outcome = cancelled.run_until_cancelled(Box::pin(receiving)).await;
+
         let counters = &self.state.counters;
         let reply = match outcome {
             Some(Ok(vote)) => {
@@ -166,8 +170,9 @@ impl SnapshotReceiver {
             }
             None => SnapshotReply::Busy(true),
         };
+
         stream.send(reply_frame(reply)).await?;
-        // A connection that is closed while data is on its way takes the answer with it.
+        // Drain the connection first: closing it while data is still arriving would discard the response.
         drop(
             timeout(KEEPALIVE_INTERVAL, async {
                 while let Ok(frame) = stream.next_frame().await {
@@ -179,7 +184,7 @@ impl SnapshotReceiver {
         Ok(())
     }
 
-    /// The answer, if nothing has to be sent: an older leader, or a state that is there already.
+    /// The vote to respond with if no transfer is needed, because the offer is from an older leader or the state is already up to date.
     fn vote_if_not_needed(&self, offer: &SnapshotOffer) -> Option<Vote> {
         let own_vote = self.cluster.metrics(|metrics| metrics.vote);
         if own_vote > offer.vote {
@@ -208,7 +213,7 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Receives and verifies the files of `offer`, and makes a generation of them.
+    /// Receives and verifies the files of `offer`, and prepares a new generation of the state from them.
     pub(super) async fn fetch(
         &self,
         stream: &mut SnapshotConnection,
@@ -218,6 +223,7 @@ impl SnapshotReceiver {
         fail::point("receive-begin");
         let dir = self.state.data_path(RECEIVE_DIR);
         let reuse = self.negotiate_files(stream, offer, &dir).await?;
+
         let expected = files_to_receive(&offer.files, &reuse);
         let (chunks, writer) = write_files(
             dir.clone(),
@@ -227,8 +233,10 @@ impl SnapshotReceiver {
         );
         self.receive_files(stream, chunks, writer).await?;
         fail::point("receive-whole");
+
         lock(&self.incoming.complete_files).clear();
-        let (state, meta) = (Arc::clone(&self.state), offer.meta.clone());
+        let state = Arc::clone(&self.state);
+        let meta = offer.meta.clone();
         let preparing = run_blocking_io(move || {
             sync_dir(&dir)?;
             let prepared = snapshot::prepare(&state, &meta, &dir)?;
@@ -243,28 +251,29 @@ impl SnapshotReceiver {
         })
     }
 
-    /// Finds out with the sender which files are here already, and clears the directory of everything else.
+    /// Agrees with the sender which local files are reused, and removes all others from the directory. Returns their positions in the offer.
     async fn negotiate_files(
         &self,
         stream: &mut SnapshotConnection,
         offer: &SnapshotOffer,
         dir: &Path,
     ) -> Result<Vec<u32>, SnapshotReceiveError> {
-        let (state, files, target) = (Arc::clone(&self.state), offer.files.clone(), dir.to_owned());
+        let state = Arc::clone(&self.state);
+        let files = offer.files.clone();
+        let target = dir.to_owned();
         let complete_files = Arc::clone(&self.incoming.complete_files);
         let search =
             run_blocking_io(move || find_reusable_files(&state, &complete_files, &files, &target));
         let existing = stream.with_keepalive(keepalive_frame, search).await?;
         let existing = existing.map_err(|error| local_error(&error))?;
         check_free_space(dir, offer, &existing)?;
-        let positions: Vec<u32> = existing
-            .iter()
-            .map(|existing_files| existing_files.position)
-            .collect();
+
+        let positions: Vec<u32> = existing.iter().map(|file| file.position).collect();
         let existing_files = ExistingFiles { files: existing };
         stream
             .send(reply_frame(SnapshotReply::Have(existing_files)))
             .await?;
+
         let ReusedFiles { reuse } = loop {
             match decode_push(stream.next_frame().await?)? {
                 Some(SnapshotPush::Take(take)) => break take,
@@ -281,13 +290,15 @@ impl SnapshotReceiver {
                 PeerError::NotOffered,
             )));
         }
+
+        // The remaining files differ from the sender's, and will be received.
         for position in positions {
             if reuse.contains(&position) {
                 continue;
             }
             if let Some(file) = usize::try_from(position)
                 .ok()
-                .and_then(|target| offer.files.get(target))
+                .and_then(|position| offer.files.get(position))
             {
                 lock(&self.incoming.complete_files).remove(&file.name);
                 fs::remove_file(dir.join(&file.name)).map_err(|error| local_error(&error))?;
@@ -296,7 +307,7 @@ impl SnapshotReceiver {
         Ok(reuse)
     }
 
-    /// Hands to the disk what comes, until everything is written.
+    /// Forwards the incoming chunks to the writer task, and waits until everything is written.
     async fn receive_files(
         &self,
         stream: &mut SnapshotConnection,
@@ -321,14 +332,16 @@ impl SnapshotReceiver {
                     }
                 }
             };
-            if !forward_chunk(stream, &chunks, chunk).await? {
-                // The disk's side has ended, and knows why.
+
+            if forward_chunk(stream, &chunks, chunk).await? == ChunkDelivery::WriterStopped {
+                // The writer's result has the reason.
                 let write_result = writer.await.map_err(io::Error::other);
                 return write_result
                     .and_then(|result| result)
                     .map_err(|error| local_error(&error));
             }
         }
+
         drop(chunks);
         let write_result = stream.with_keepalive(keepalive_frame, writer).await?;
         let write_result = write_result
@@ -352,26 +365,31 @@ pub(super) fn decode_push(frame: Frame) -> io::Result<Option<SnapshotPush>> {
     Ok(message.push)
 }
 
-/// `false`: who writes has ended. Nothing is read from the connection meanwhile: the sender waits, and is told why.
+#[derive(PartialEq, Eq)]
+enum ChunkDelivery {
+    Queued,
+    WriterStopped,
+}
+
+/// Queues `chunk` for the writer task. While the queue is full nothing is read from the connection, and the waiting sender gets keepalives.
 async fn forward_chunk(
     stream: &mut SnapshotConnection,
     chunks: &mpsc::Sender<ReceivedFileChunk>,
     chunk: ReceivedFileChunk,
-) -> io::Result<bool> {
+) -> io::Result<ChunkDelivery> {
     loop {
         match timeout(KEEPALIVE_INTERVAL, chunks.reserve()).await {
             Ok(Ok(slot)) => {
                 slot.send(chunk);
-                return Ok(true);
+                return Ok(ChunkDelivery::Queued);
             }
-            Ok(Err(_)) => return Ok(false),
+            Ok(Err(_)) => return Ok(ChunkDelivery::WriterStopped),
             Err(_) => stream.send(keepalive_frame()).await?,
         }
     }
 }
 
-/// Files of the offer that are on this disk under the same name and with the same size, now linked into `dir`, with their
-/// digests. Everything else in `dir` is removed. Blocks.
+/// Finds the offered files that exist on this disk with the same name and size, links them into `dir`, and returns their digests. Everything else in `dir` is removed. Blocks.
 fn find_reusable_files(
     state: &RaftState,
     complete_files: &Mutex<HashMap<String, u64>>,
@@ -395,12 +413,13 @@ fn find_reusable_files(
             fs::remove_file(entry.path())?;
         }
     }
+
     let mut existing = Vec::new();
     for (position, file) in (0u32..).zip(files) {
         let path = dir.join(&file.name);
         if !path.exists() {
             lock(complete_files).remove(&file.name);
-            // Only table files never change.
+            // Only table files are immutable, and so safe to link.
             if !file.name.ends_with(".sst") || !link_local_file(state, file, &path) {
                 continue;
             }
@@ -416,7 +435,7 @@ fn find_reusable_files(
     Ok(existing)
 }
 
-/// Links a file of this node's own state or snapshots; it may go away there at any moment.
+/// Hard-links a file from this node's own state or snapshots, where it may be deleted at any moment. Returns whether it was linked.
 fn link_local_file(state: &RaftState, file: &OfferedFile, to: &Path) -> bool {
     // A file may be bad on the disk and still intact in the page cache, from which its digest is read.
     if state.damage().is_some() {
@@ -433,7 +452,7 @@ fn link_local_file(state: &RaftState, file: &OfferedFile, to: &Path) -> bool {
         .any(|path| fs::hard_link(path, to).is_ok())
 }
 
-/// The files that will come.
+/// The offered files that are not reused.
 fn files_to_receive(files: &[OfferedFile], reuse: &[u32]) -> Vec<OfferedFile> {
     (0u32..)
         .zip(files)
@@ -474,7 +493,7 @@ enum ReceivedFileChunk {
     End(u32),
 }
 
-/// Writes what comes into `files`, one after the other, each synced; ends with an error unless all become whole.
+/// Spawns a task that writes the chunks into `files` in order, and syncs each file. It fails unless all files are complete.
 fn write_files(
     dir: PathBuf,
     files: Vec<OfferedFile>,
@@ -483,7 +502,7 @@ fn write_files(
 ) -> (mpsc::Sender<ReceivedFileChunk>, JoinHandle<io::Result<()>>) {
     let (tx, mut rx) = mpsc::channel(MAX_BUFFERED_CHUNKS);
     let writer = spawn_file_io(async move {
-        // Until this ends nobody else may use the directory.
+        // No other transfer may use the directory until this task exits.
         let _receiving = permit;
         for file in files {
             write_file(&dir, &file, &mut rx).await?;
@@ -509,8 +528,10 @@ async fn write_file(
             problem,
         })
     };
+
     let mut output = fs::File::create_new(dir.join(&file.name))?;
-    let (mut crc, mut remaining) = (0, file.size);
+    let mut crc = 0;
+    let mut remaining = file.size;
     loop {
         match chunks.recv().await {
             None => return Err(bad_file("the transfer is incomplete")),

@@ -37,19 +37,20 @@ struct RepairRequest {
     index: u64,
 }
 
-/// Stands in for a leader's vote. It is the lowest, so a leader's snapshot takes precedence over a repair.
+/// A placeholder for a leader's vote. It is the lowest, so a leader's snapshot takes precedence over a repair.
 fn repair_vote() -> Vote {
     Vote::new(0, 0)
 }
 
 impl SnapshotReceiver {
-    /// Replaces this node's state by that of member `source`. Entries are not applied meanwhile, and must be caught up afterwards.
+    /// Replaces this node's state with that of member `source`. Entries are not applied meanwhile, and must be caught up afterwards.
     pub(crate) async fn repair_from(&self, source: u64) -> io::Result<()> {
         let links = self.cluster.links.as_ref();
         let links = links.ok_or_else(|| io::Error::other("this node has no cluster network"))?;
         let opened = links.dialer.open(source, ConnectionPurpose::Repair).await;
         let mut stream =
             SnapshotConnection(opened.map_err(|error| io::Error::other(error_chain(&error)))?);
+
         let displaced = || io::Error::other("a snapshot is being received from the leader");
         let (permit, cancelled) = self
             .incoming
@@ -58,6 +59,7 @@ impl SnapshotReceiver {
             .ok_or_else(displaced)?;
         let _cancel_on_drop = cancelled.clone().drop_guard();
         let _paused = self.state.pause_apply();
+
         let repairing = async {
             let offer = self.request_snapshot(&mut stream).await?;
             let received = match self.fetch(&mut stream, &offer, permit).await {
@@ -77,12 +79,13 @@ impl SnapshotReceiver {
             drop(stream.send(reply_frame(reply)).await);
             Box::pin(self.replace_state(offer.meta, received)).await
         };
+
         let repaired = cancelled.run_until_cancelled(Box::pin(repairing)).await;
         repaired.ok_or_else(displaced)?
     }
 
     async fn request_snapshot(&self, stream: &mut SnapshotConnection) -> io::Result<SnapshotOffer> {
-        // Past the kept snapshot, which may be damaged too and is only replaced by a newer one.
+        // Request an index past the local snapshot, which may be damaged too and is only replaced by a newer one.
         let local_snapshot = self.state.snapshots.newest();
         let min_index = local_snapshot.map_or(0, |local_snapshot| local_snapshot.index() + 1);
         let index = self.state.delivered_index().await.max(min_index);
@@ -121,15 +124,17 @@ impl SnapshotReceiver {
                     "log entry {index} is not yet committed on this node"
                 ))
             })?;
+
         let log = self.cluster.log.clone();
-        // An entry that cannot be read is no objection: the snapshot replaces it.
+        // An unreadable entry is not a conflict: the snapshot replaces it.
         if let Ok(Some(logged)) = run_blocking_io(move || log.log_id_at(index)).await
             && Some(logged) != meta.last_log_id
         {
             return Err(io::Error::other("the snapshot contradicts this node's log"));
         }
+
         Box::pin(self.state.replace_with_snapshot(meta, received)).await?;
-        // An error means that Raft has stopped, which its owner learns elsewhere.
+        // An error means that Raft has stopped, which `Raft::wait_for_fatal_error` reports.
         drop(self.cluster.raft_core.trigger().snapshot().await);
         Ok(())
     }
@@ -151,6 +156,7 @@ impl SnapshotReceiver {
         if !cluster.metrics(|metrics| metrics.membership_config.get_node(&to).is_some()) {
             return Err(io::Error::other(PeerError::NotMember));
         }
+
         let frame = stream.next_frame().await?;
         if frame.kind != FrameKind::Snapshot {
             return Err(io::Error::other(PeerError::UnexpectedMessage(
@@ -159,6 +165,7 @@ impl SnapshotReceiver {
         }
         let RepairRequest { index } =
             RepairRequest::decode(frame.body).map_err(io::Error::other)?;
+
         let building = async {
             let mut position = self.state.position();
             let reached =
@@ -176,10 +183,12 @@ impl SnapshotReceiver {
             let state = Arc::clone(&self.state);
             run_blocking_io(move || snapshot::build(&state)).await
         };
+
         let keepalive = || push_frame(SnapshotPush::Working(true));
         let local_snapshot = stream.with_keepalive(keepalive, building).await??;
-        // An error means that Raft has stopped, which its owner learns elsewhere.
+        // An error means that Raft has stopped, which `Raft::wait_for_fatal_error` reports.
         drop(cluster.raft_core.trigger().snapshot().await);
+
         let sent = send_on(stream, repair_vote(), local_snapshot, &self.state.counters).await;
         sent.map(drop)
             .map_err(|error| io::Error::other(error_chain(&error)))

@@ -24,15 +24,15 @@ use crate::{
 /// Why a snapshot was not sent.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotSendError {
-    /// Worth another try later: no connection, or the other side cannot take it now.
+    /// There is no connection, or the peer cannot accept the snapshot now. Retry later.
     #[error("{0}")]
     Unreachable(String),
-    /// Worth another try at once.
+    /// The transfer failed. Retry at once.
     #[error("sending the snapshot failed")]
     Io(#[from] io::Error),
 }
 
-/// Sends `kept` to member `id` in the name of a leader with this vote, and gives the vote that it answers with.
+/// Sends `snapshot` to member `id` on behalf of the leader with `vote`, and returns the vote that the member responds with.
 pub(crate) async fn send(
     dialer: &Dialer,
     id: u64,
@@ -47,13 +47,13 @@ pub(crate) async fn send(
 }
 
 fn check_not_damaged(snapshot: &LocalSnapshot) -> Result<(), SnapshotSendError> {
-    let damage = snapshot.damage();
-    damage.map_or(Ok(()), |detected| {
-        Err(SnapshotSendError::Unreachable(detected.to_string()))
-    })
+    match snapshot.damage() {
+        Some(damage) => Err(SnapshotSendError::Unreachable(damage.to_string())),
+        None => Ok(()),
+    }
 }
 
-/// Verifies `kept`, and marks it if it is damaged.
+/// Verifies the checksums of `snapshot`, and marks it if it is damaged.
 async fn verify(snapshot: Arc<LocalSnapshot>) -> io::Result<()> {
     let cancelled = CancellationToken::new();
     let _cancel = cancelled.clone().drop_guard();
@@ -82,6 +82,7 @@ pub(super) async fn send_on(
             snapshot.mark_damaged(error.to_string());
         }
     })?;
+
     let offer = SnapshotOffer {
         vote,
         meta: snapshot.meta.clone(),
@@ -94,6 +95,7 @@ pub(super) async fn send_on(
     let SnapshotReply::Have(existing) = reply else {
         return reply_to_result(reply);
     };
+
     if is_damage_detection_enabled() {
         let verifying = verify(Arc::clone(&snapshot));
         let verified = stream
@@ -102,6 +104,7 @@ pub(super) async fn send_on(
         check_not_damaged(&snapshot)?;
         verified?;
     }
+
     let comparing = identical_files(Arc::clone(&snapshot), offer.files.clone(), existing);
     let reuse = stream
         .with_keepalive(|| push_frame(SnapshotPush::Working(true)), comparing)
@@ -110,7 +113,8 @@ pub(super) async fn send_on(
     stream
         .send(push_frame(SnapshotPush::Take(ReusedFiles { reuse })))
         .await?;
-    // A disk that does not answer must not hang this for ever.
+
+    // The timeout keeps a hung disk from blocking the transfer forever.
     while let Some(chunk) = timeout(IDLE_TIMEOUT, chunks.recv())
         .await
         .map_err(io::Error::from)?
@@ -129,6 +133,7 @@ pub(super) async fn send_on(
             return reply_to_result(reply);
         }
     }
+
     if let Some(reply) = stream
         .send_or_receive_reply(push_frame(SnapshotPush::Done(true)))
         .await?
@@ -138,7 +143,7 @@ pub(super) async fn send_on(
     reply_to_result(next_reply(&mut stream).await?)
 }
 
-/// The next answer that is more than a sign of life.
+/// The next reply that is not a keepalive.
 async fn next_reply(stream: &mut SnapshotConnection) -> io::Result<SnapshotReply> {
     loop {
         let reply = decode_reply(stream.next_frame().await?)?;
@@ -163,7 +168,7 @@ fn reply_to_result(reply: SnapshotReply) -> Result<Vote, SnapshotSendError> {
     }
 }
 
-/// What there is to send. The list is short on what RocksDB writes for itself, such as its log.
+/// The files to send. Omits those that RocksDB writes for its own use, such as its info log.
 fn list_files(path: &Path) -> io::Result<Vec<OfferedFile>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(path)? {
@@ -183,7 +188,7 @@ fn list_files(path: &Path) -> io::Result<Vec<OfferedFile>> {
     Ok(files)
 }
 
-/// Positions of the files that the other side has just so.
+/// The positions of the offered files of which the peer has an identical copy.
 async fn identical_files(
     snapshot: Arc<LocalSnapshot>,
     files: Vec<OfferedFile>,
@@ -211,7 +216,7 @@ enum OutgoingFileChunk {
     End(u32),
 }
 
-/// Reads the files that are to be sent, one after the other, a few chunks ahead of who takes them.
+/// Spawns a task that reads the files to send in order, a few chunks ahead of the consumer.
 fn read_files(
     snapshot: Arc<LocalSnapshot>,
     files: &[OfferedFile],
@@ -226,7 +231,7 @@ fn read_files(
     spawn_file_io(async move {
         for file in to_send {
             if let Err(error) = read_file(&snapshot.path, &file, &tx).await {
-                // Nobody takes it: the other side has gone.
+                // Sending fails if the transfer has already ended.
                 drop(tx.send(Err(error)).await);
                 return;
             }
@@ -242,7 +247,8 @@ async fn read_file(
 ) -> io::Result<()> {
     let broken_pipe = |_| io::Error::from(io::ErrorKind::BrokenPipe);
     let mut input = std::fs::File::open(dir.join(&file.name))?;
-    let (mut crc, mut remaining) = (0, file.size);
+    let mut crc = 0;
+    let mut remaining = file.size;
     while remaining > 0 {
         let mut chunk =
             BytesMut::zeroed(CHUNK_BYTES.min(usize::try_from(remaining).unwrap_or(CHUNK_BYTES)));

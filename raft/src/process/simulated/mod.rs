@@ -64,7 +64,7 @@ tokio::task_local! {
 /// Runs `scenario`, and returns a hash of the time of every random choice and of all that was [`record`]ed.
 ///
 /// # Errors
-/// When tokio cannot make a runtime.
+/// If tokio cannot create a runtime.
 pub fn run(seed: u64, scenario: impl Future<Output = ()>) -> io::Result<u64> {
     let runtime = Builder::new_current_thread()
         .enable_time()
@@ -89,7 +89,7 @@ pub fn record(event: impl Hash) {
     WORLD.with_borrow_mut(|world| timed.hash(&mut world.trace));
 }
 
-/// The seed's next choice from `range`, which must not be empty.
+/// The next seeded random number in `range`, which must not be empty.
 pub fn choose(range: Range<u64>) -> u64 {
     record(&range);
     WORLD.with_borrow_mut(|world| world.rng.random_range(range))
@@ -126,14 +126,14 @@ pub(crate) fn spawn_file_io<T: Send + 'static>(
     })
 }
 
-/// One life of a node, from its start to its crash. Clones share it.
+/// One run of a node, from its start to its crash. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Process {
-    /// Its cluster port.
+    /// The address of its cluster port.
     pub address: SocketAddr,
-    /// Once cancelled, the process sends nothing more: its connections close and its port refuses.
+    /// Once cancelled, the process sends nothing more: its connections close, and its port refuses new ones.
     pub killed: CancellationToken,
-    /// A sync of its log takes less than so many milliseconds; `None`: the disk hangs.
+    /// Upper bound on the duration of a log sync in milliseconds; `None` means that the disk hangs.
     pub sync_ms: watch::Sender<Option<u64>>,
 }
 
@@ -156,10 +156,10 @@ impl Process {
     }
 }
 
-/// A deliberate mistake in this crate, to show that the simulation finds such mistakes.
+/// A deliberate bug in this crate, to show that the simulation finds such bugs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
-    /// A leader gives out read indexes without asking a quorum.
+    /// A leader returns read indexes without confirming its leadership with a quorum.
     ReadWithoutQuorum,
     /// A repeated request is applied again.
     ForgottenRequests,
@@ -168,7 +168,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// Switches it on for the rest of this run.
+    /// Enables the bug for the rest of this run.
     pub fn plant(self) {
         WORLD.with_borrow_mut(|world| world.bug = Some(self));
     }

@@ -1,7 +1,7 @@
 //! TCP in memory, with latency, partitions and resets.
 //!
 //! Invariants
-//! - Bytes arrive in order or the connection ends. A partition holds them back, and the end of a connection too, until it heals.
+//! - Bytes arrive in order, or the connection closes. A partition delays both bytes and the close until it heals.
 //! - Timing does not depend on the number of bytes, which TLS and RocksDB vary from run to run.
 
 use std::{
@@ -32,7 +32,7 @@ type Accepted = (TcpStream, SocketAddr);
 
 pub(super) struct Network {
     ports: BTreeMap<SocketAddr, (Process, mpsc::Sender<Accepted>)>,
-    /// Pairs (from, to) between which nothing passes.
+    /// The partitioned directions, as (from, to).
     cuts: watch::Sender<BTreeSet<(SocketAddr, SocketAddr)>>,
     latency_ms: Range<u64>,
     reset: CancellationToken,
@@ -53,7 +53,7 @@ fn network<T>(work: impl FnOnce(&mut Network) -> T) -> T {
     WORLD.with_borrow_mut(|world| work(&mut world.network))
 }
 
-/// Holds back everything in one direction, until [`heal`].
+/// Blocks all traffic in one direction, until [`heal`].
 pub fn cut(from: SocketAddr, to: SocketAddr) {
     network(|network| {
         network
@@ -62,17 +62,17 @@ pub fn cut(from: SocketAddr, to: SocketAddr) {
     });
 }
 
-/// Ends every partition.
+/// Removes every partition.
 pub fn heal() {
     network(|network| network.cuts.send_modify(BTreeSet::clear));
 }
 
-/// Ends every connection; bytes in flight are lost.
+/// Resets every connection; bytes in flight are lost.
 pub fn reset_connections() {
     network(|network| std::mem::take(&mut network.reset)).cancel();
 }
 
-/// Sets the one-way latency of all links, milliseconds.
+/// Sets the one-way latency of all links, in milliseconds.
 pub fn set_latency(ms: Range<u64>) {
     network(|network| network.latency_ms = ms);
 }
@@ -106,12 +106,12 @@ async fn carry(
         if !is_open {
             return;
         }
-        // If the receiver has closed, the other direction brings that news.
+        // If the receiver has closed, the other direction reports that.
         drop(received.write_all(&bytes).await);
     }
 }
 
-/// Opens the connections of the process that made it.
+/// Opens the connections of the process that created it.
 pub(crate) struct Tcp(Process);
 
 impl Tcp {
@@ -175,7 +175,7 @@ impl TcpStream {
         Ok(())
     }
 
-    /// Does not wait: the server peeks to turn silent clients away, and there are none here.
+    /// Does not wait: the server peeks to reject silent clients, and the simulation has none.
     pub(crate) async fn peek(&self, _: &mut [u8]) -> io::Result<usize> {
         Ok(0)
     }
