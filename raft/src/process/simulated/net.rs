@@ -127,7 +127,7 @@ impl Tcp {
         let (server, backlog) = network(|network| network.ports.get(&to).cloned())
             .filter(|(server, _)| !server.killed.is_cancelled())
             .ok_or(io::ErrorKind::ConnectionRefused)?;
-        let ((dialed, near), (accepted, far)) = (duplex(BUFFER_BYTES), duplex(READ_BUFFER_BYTES));
+        let ((dialed, near), (accepted, far)) = (duplex(BUFFER_BYTES), duplex(BUFFER_BYTES));
         backlog
             .try_send((TcpStream(accepted), from))
             .map_err(|_| io::ErrorKind::ConnectionRefused)?;
