@@ -1,9 +1,8 @@
 //! Stored values encrypted by a seal key: core parameters, data keys, and the canary that identifies the key.
 //!
-//! In: a key that can be used ([`SealCipher`]), wherever it is. Out: blobs (`envelope` has the bytes), or what was in them.
+//! In: a usable key ([`SealCipher`]), in an HSM or in memory. Out: blobs (`envelope` defines the format), or their plaintext.
 //!
-//! A canary is a random value sealed under the key, `open_core`-able at [`CANARY_PATH`]; the fingerprint is SHA-256 of
-//! its plaintext and its blob.
+//! A canary is a random value that is encrypted as a core parameter at [`CANARY_PATH`]. The key's fingerprint is SHA-256 over the canary's plaintext and blob.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use cryptoki::error::Error as Pkcs11Error;
@@ -20,40 +19,42 @@ use crate::{
 };
 
 const CANARY_PATH: &str = "core/seal-canary";
-/// Values up to this length go through the HSM whole; some modules take no more than 16 KiB at once.
+/// The HSM encrypts values up to this length in one call. Some modules accept at most 16 KiB at once.
 pub(crate) const MAX_WHOLE_VALUE_BYTES: usize = 8 * 1024;
-/// No core parameter is anywhere near this long.
+/// A sanity limit, far above the size of any core parameter.
 const MAX_CORE_PARAMETER_BYTES: usize = 1024 * 1024;
 
-/// A seal key that can be used.
+/// Encryption and decryption with one seal key, in an HSM or in memory.
 pub(crate) trait SealCipher {
-    /// Its version in the seal configuration.
+    /// The key's version in the seal configuration.
     fn version(&self) -> u32;
 
-    /// How it wraps data keys.
+    /// The suite with which the key wraps data keys.
     fn dek_suite(&self) -> EnvelopeSuite;
 
-    /// How it encrypts core parameters; `None`: it takes a data key at most.
+    /// The suite with which the key encrypts core parameters directly, or `None` if it can encrypt only data keys.
     fn whole_suite(&self) -> Option<EnvelopeSuite>;
 
-    /// Encrypts `plaintext`, authenticated together with `aad` (not with OAEP that has no HMAC key).
+    /// Encrypts `plaintext` and authenticates it together with `aad`. OAEP without an HMAC key authenticates nothing.
     fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<SealCiphertext, HsmFault>;
 
-    /// Decrypts what [`SealCipher::encrypt`] gave under the same `aad`.
+    /// Decrypts the output of [`SealCipher::encrypt`] for the same `aad`.
     fn decrypt(&self, aad: &[u8], sealed: SealCiphertextRef<'_>) -> Result<SecretBytes, HsmFault>;
 }
 
-/// The suite of a core parameter of `len` bytes that the key encrypts whole.
+/// Returns the suite for encrypting a core parameter of `len` bytes directly, or `None` if it needs a data key.
 fn whole_suite_for_len(key: &dyn SealCipher, len: usize) -> Option<EnvelopeSuite> {
-    key.whole_suite().filter(|_| len <= MAX_WHOLE_VALUE_BYTES)
+    if len > MAX_WHOLE_VALUE_BYTES {
+        return None;
+    }
+    key.whole_suite()
 }
 
-/// For lengths that cannot be.
 pub(crate) fn unexpected_length(subject: &str) -> HsmFault {
     misconfigured_fault(format!("the {subject} has an unexpected length"))
 }
 
-/// A new data key, wrapped: everything of an envelope before its nonce.
+/// Wraps `dek` under a new random ID. Returns the part of an envelope that precedes the nonce.
 pub(crate) fn wrap_dek(key: &dyn SealCipher, dek: &DataKey) -> Result<Vec<u8>, HsmFault> {
     let mut aad_prefix = BlobHeader::new(key.dek_suite(), key.version()).encode();
     let mut id = [0; DEK_ID_LEN];
@@ -63,7 +64,7 @@ pub(crate) fn wrap_dek(key: &dyn SealCipher, dek: &DataKey) -> Result<Vec<u8>, H
     envelope::encode_dek(&aad_prefix, &sealed).ok_or_else(|| unexpected_length("wrapped data key"))
 }
 
-/// The data key of an envelope, from its bound part and the wrapped key.
+/// Unwraps the data key of an envelope. `aad_prefix` is the header followed by the data key's ID.
 pub(crate) fn unwrap_dek(
     key: &dyn SealCipher,
     header: BlobHeader,
@@ -75,8 +76,7 @@ pub(crate) fn unwrap_dek(
     DataKey::from_bytes(&dek).ok_or(HsmFault::Final(HsmError::Rejected))
 }
 
-/// Encrypts a core parameter, bound to `path`: whole by the key if its mechanism and the length allow it, else under a
-/// data key of its own.
+/// Encrypts a core parameter, bound to `path`. The seal key encrypts it directly if the mechanism and the length allow that; otherwise it gets its own data key.
 pub(crate) fn encrypt_core(
     key: &dyn SealCipher,
     path: &str,
@@ -103,8 +103,9 @@ pub(crate) fn encrypt_core(
     }
 }
 
-/// Opens what [`encrypt_core`] gave for the same `path`, and nothing that [`encrypt_core`] would have made in another way: a short
-/// value under a data key that was seen in a node's memory is a forgery.
+/// Decrypts the output of [`encrypt_core`] for the same `path`.
+///
+/// Rejects a form that [`encrypt_core`] would not have chosen: a short value under a data key is a forgery, made with a data key read from a node's memory.
 pub(crate) fn decrypt_core(
     key: &dyn SealCipher,
     path: &str,
@@ -137,7 +138,7 @@ pub(crate) fn decrypt_core(
     }
 }
 
-/// A blob that was not made by this key in this way is damaged: nothing of it may reach the key.
+/// Rejects a blob as damaged if its key version or suite does not match `key`, so that no part of it reaches the key.
 pub(crate) fn validate_header(key: &dyn SealCipher, header: BlobHeader) -> Result<(), HsmFault> {
     let has_expected_suite =
         header.suite == key.dek_suite() || Some(header.suite) == key.whole_suite();
@@ -151,7 +152,7 @@ pub(crate) fn validate_header(key: &dyn SealCipher, header: BlobHeader) -> Resul
     }
 }
 
-/// Encrypts and decrypts a random value: whether the HSM and this key work at all.
+/// Encrypts and decrypts a random value to check that the HSM and this key work.
 pub(crate) fn self_test(key: &dyn SealCipher) -> Result<(), HsmFault> {
     let value = random_array::<32>()?;
     let aad = b"strongroom-self-test/1";
@@ -163,7 +164,7 @@ pub(crate) fn self_test(key: &dyn SealCipher) -> Result<(), HsmFault> {
     }
 }
 
-/// The record of a key that is taken into use, with its canary.
+/// Creates a canary with `key`, and returns `intent` as the record of an active key.
 pub(crate) fn activate_with_canary(
     key: &dyn SealCipher,
     intent: &SealKey,
@@ -185,7 +186,7 @@ pub(crate) fn activate_with_canary(
     Ok(active)
 }
 
-/// Whether `key` is the one that made the canary of `record`.
+/// Whether `key` is the key that encrypted the canary of `record`.
 pub(crate) fn decrypts_canary(key: &dyn SealCipher, record: &SealKey) -> Result<bool, HsmFault> {
     let damaged =
         || misconfigured_fault("the canary in the seal configuration is damaged".to_owned());
@@ -212,14 +213,14 @@ fn fingerprint(plaintext: &[u8], blob: &[u8]) -> String {
     hex::encode(hash.finalize())
 }
 
-/// One of the cluster's keys.
+/// Selects a seal key by its version, and states the operation that it is needed for.
 #[derive(Clone, Copy)]
 pub(crate) enum SealKeyUse {
-    /// The one that has wrapped a value.
+    /// Decrypts a stored value.
     Decrypt(u32),
-    /// The one that is to wrap a value.
+    /// Encrypts a data key or a core parameter.
     Encrypt(u32),
-    /// The one that is to encrypt a chunk of a direct value. The caller proves the key afterwards, once for all chunks.
+    /// Encrypts one chunk of a direct value. The caller proves the key afterwards, once for all chunks.
     EncryptChunk(u32),
 }
 

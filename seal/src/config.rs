@@ -1,12 +1,11 @@
-//! The seal configuration: which HSM keys the cluster uses and how its recovery key is shared.
+//! The seal configuration: which seal keys the cluster uses, and how its recovery key is split into shares.
 //!
-//! In and out: JSON. It is stored in the clear because a node needs it to unseal, and a joining node gets it from a
-//! peer it cannot verify yet; so everything in it is checked, and nothing in it is secret.
+//! In and out: JSON. It is stored in plaintext because a node needs it to unseal, and a joining node receives it from a peer that it cannot verify yet. So everything in it is validated, and nothing in it is secret.
 //!
 //! Invariants
 //! - `format` is known; at least one key; versions are unique; exactly one key is active and it carries a canary.
-//! - It carries the cluster's feature level. Above level 1 its `format` is 2, which version 0.1.0 refuses when it joins or restores.
-//! - A key is pinned by its canary, never by its label alone.
+//! - It records the cluster's feature level. Above level 1 its `format` is 2, which version 0.1.0 rejects when it joins or restores.
+//! - A key is identified by its canary, never by its label alone.
 
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
@@ -20,84 +19,86 @@ const FORMAT: u32 = 1;
 const FORMAT_WITH_LEVEL: u32 = 2;
 /// The feature levels whose keys and envelopes this build understands.
 pub const FEATURE_LEVELS: RangeInclusive<u32> = 1..=3;
-/// Seals that a cluster can have at once.
+/// Maximum number of seals that a cluster can have at once.
 pub const MAX_SEALS: usize = 3;
-/// Bounds of what a peer may send.
+/// This and the following limits bound a configuration received from a peer.
 const MAX_KEYS: usize = 256;
 const MAX_LABEL_BYTES: usize = 255;
 const MAX_ID_BYTES: usize = 255;
 const MAX_ENCODED_BLOB_BYTES: usize = 8192;
 
-/// Why a seal configuration was refused.
+/// Why a seal configuration was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealConfigError {
-    /// It is not the JSON it should be; the text is the parser's.
+    /// The JSON is malformed or has the wrong structure. Holds the parser's message.
     #[error("the seal configuration is not valid: {0}")]
     Parse(String),
     /// Written by another version of the software.
     #[error(
-        "the seal configuration has format {found}, which this version does not support; run a newer version"
+        "the seal configuration has format {found}, which this version does not support; run a \
+         newer version"
     )]
     Format {
-        /// As stored.
+        /// The stored format number.
         found: u64,
     },
-    /// Of a cluster at a feature level that this build does not support.
+    /// The cluster is at a feature level that this build does not support.
     #[error(
-        "the data is at feature level {found}, and this version supports levels {} to {}; run a newer version",
+        "the data is at feature level {found}, and this version supports levels {} to {}; run a \
+         newer version",
         FEATURE_LEVELS.start(),
         FEATURE_LEVELS.end()
     )]
     Level {
-        /// As stored.
+        /// The stored feature level.
         found: u64,
     },
-    /// It parses but cannot be right.
+    /// The configuration parses, but violates an invariant. Holds the reason.
     #[error("the seal configuration is not valid: {0}")]
     Content(&'static str),
 }
 
-/// How the recovery key is shared.
+/// How a key is split into shares for operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ShareConfig {
-    /// Number of shares given out; 0: none yet.
+    /// Number of shares issued, or 0 if none have been issued yet.
     pub shares: u8,
-    /// How many of them give the key.
+    /// Number of shares needed to reconstruct the key.
     pub threshold: u8,
 }
 
-/// Where a seal key is in its life.
+/// The lifecycle state of a seal key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SealKeyState {
-    /// Chosen but not proven to exist: what init records before it touches the HSM.
+    /// Chosen, but not yet proved to exist. Initialization records this before it changes anything in the HSM.
     Intent,
-    /// There, and ready to be used; wraps nothing before every node has found it in its HSM.
+    /// Exists and is usable, but wraps nothing until every node has found it in its HSM.
     Prepared,
     /// Wraps new values.
     Active,
-    /// Only opens old values.
+    /// Only decrypts old values.
     DecryptOnly,
 }
 
-/// Who made the key.
+/// How the key was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KeyOrigin {
-    /// This software, in the HSM.
+    /// Strongroom generated it.
     Generated,
-    /// It was there already.
+    /// It already existed in the HSM.
     Adopted,
 }
 
-/// What encrypts a seal key that no HSM holds.
+/// The kind of key that encrypts a seal key which is not in an HSM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KeyProtectorKind {
-    /// The key that the operators have in shares: Shamir's seal.
+    /// The unseal key that operators hold in shares: the Shamir seal.
     Shares,
-    /// A key of the configuration.
+    /// A static key in the configuration.
     Static,
     /// A key of another cluster's transit engine.
     Remote,
@@ -110,7 +111,7 @@ pub enum KeyProtectorKind {
     /// A key in Azure Key Vault or Managed HSM.
     #[serde(rename = "azurekeyvault")]
     AzureKeyVault,
-    /// The cluster's own seal key of the version that `id` says: the key is an older one.
+    /// Another version of the cluster's own seal key, which wraps this older key. The blob's header names the version.
     SealKey,
 }
 
@@ -122,49 +123,49 @@ impl KeyProtectorKind {
         Self::CLOUDS.contains(&self)
     }
 
-    /// The seal type, as a stanza names it.
+    /// Returns the seal type, as written in a `seal` stanza.
     #[must_use]
     pub fn seal_type(self) -> &'static str {
         seal_type_name(Some(self))
     }
 }
 
-/// A seal key that no HSM holds, encrypted.
+/// The encrypted form of a seal key that is not in an HSM.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ProtectedSealKey {
-    /// See [`KeyProtectorKind`].
+    /// The kind of key that encrypted the seal key.
     pub by: KeyProtectorKind,
-    /// Which key it is encrypted by, if there can be more than one. In a cloud, the key's ARN or the name of its version.
+    /// Identifies the encrypting key, if there can be more than one. For a cloud seal, the key's ARN or the name of its version.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
-    /// What the configuration called that key, if not `id`: an alias, or a key without its version.
+    /// The configured name of the encrypting key, if it differs from `id`: an alias, or a key name without a version.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub configured_as: String,
-    /// Base64.
+    /// The encrypted seal key, in Base64.
     pub blob: String,
 }
 
 impl ProtectedSealKey {
-    /// Whether a configuration that names the key `name` is the one it was encrypted under.
+    /// Whether `name` is the ID or the configured name of the encrypting key.
     pub(crate) fn is_named(&self, name: &str) -> bool {
         self.id == name || (!name.is_empty() && self.configured_as == name)
     }
 
-    /// The bytes, if another seal key keeps this one.
+    /// Returns the decoded blob if another seal key wraps this one.
     pub(crate) fn blob_if_wrapped_by_seal_key(&self) -> Option<Vec<u8>> {
-        let is_wrapped_by_seal_key = self.by == KeyProtectorKind::SealKey;
-        is_wrapped_by_seal_key
-            .then(|| BASE64.decode(&self.blob).ok())
-            .flatten()
+        if self.by != KeyProtectorKind::SealKey {
+            return None;
+        }
+        BASE64.decode(&self.blob).ok()
     }
 }
 
-/// One HSM key (or pair, or key and HMAC key) of the cluster, or a key that unsealed nodes have in memory.
+/// The record of one seal key: an HSM key or key pair with an optional HMAC key, or a software key that unsealed nodes hold in memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SealKey {
-    /// 1-based; what a blob names its key by.
+    /// Starts at 1. A blob refers to its key by this number.
     pub version: u32,
     /// See [`SealKeyState`].
     pub state: SealKeyState,
@@ -174,53 +175,53 @@ pub struct SealKey {
     pub label: String,
     /// `CKA_ID` in hex; empty when an adopted key has none.
     pub cka_id: String,
-    /// Label of the HMAC key; always with CBC, and with OAEP if the HSM can have one.
+    /// Label of the HMAC key. Always set with CBC, and with OAEP if the HSM supports an HMAC key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hmac_label: Option<String>,
-    /// `CKA_ID` of the HMAC key in hex; with its label.
+    /// `CKA_ID` of the HMAC key in hex. Set together with `hmac_label`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hmac_id: Option<String>,
-    /// How the key is used.
+    /// The encryption mechanism.
     pub mechanism: Mechanism,
-    /// Hash of OAEP; only with OAEP.
+    /// The OAEP hash. Set only with OAEP.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oaep_hash: Option<OaepHash>,
-    /// Base64 of a random value wrapped by the key: only the cluster's own key opens it.
+    /// Base64 of a random value encrypted by the key. Only the cluster's own key decrypts it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary: Option<String>,
     /// Hex of SHA-256 over the canary's plaintext and blob: the key's identity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fingerprint: Option<String>,
-    /// When it was taken into use, milliseconds since the Unix epoch, if the caller recorded it.
+    /// When the key was put into use, in milliseconds since the Unix epoch, if the caller recorded it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_ms: Option<u64>,
-    /// The key itself, if no HSM holds it.
+    /// The encrypted key material of a software key. `None` if the key is in an HSM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<ProtectedSealKey>,
-    /// Name of the seal that has it; empty: that of its kind.
+    /// Name of the seal that holds the key. If empty, the name is the seal type.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub seal: String,
-    /// With several seals, the keys of the others, in the same version and state. Each of these *parts* wraps every value by itself.
+    /// With several seals, the keys of the other seals, in the same version and state. Each of these *parts* wraps every value independently.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<SealKey>,
 }
 
-/// What is on record of the break-glass key.
+/// The stored record of the break-glass key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BreakGlass {
-    /// How it is shared.
+    /// How the key is split into shares.
     pub sharing: ShareConfig,
-    /// Hex of a value derived from it: tells whether shares add up to it.
+    /// Hex of a value derived from the key, used to check that shares combine to it.
     pub fingerprint: String,
-    /// Base64 of what it takes to encrypt for it, wrapped by the active seal key.
+    /// Base64 of the public key and pre-shared key that encrypt for the break-glass key, wrapped by the active seal key.
     pub recipient: String,
-    /// When it last got the cluster a new seal key, milliseconds since the Unix epoch.
+    /// When the key was last used to give the cluster a new seal key, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_ms: Option<u64>,
 }
 
-/// What the configuration calls the kind of seal whose key is kept so; `None`: in an HSM.
+/// Returns the seal type, as written in a `seal` stanza. A `protector_kind` of `None` means an HSM.
 pub(crate) fn seal_type_name(protector_kind: Option<KeyProtectorKind>) -> &'static str {
     match protector_kind {
         None => "pkcs11",
@@ -235,12 +236,12 @@ pub(crate) fn seal_type_name(protector_kind: Option<KeyProtectorKind>) -> &'stat
 }
 
 impl SealKey {
-    /// This key and [`SealKey::others`]: one for each seal.
+    /// Iterates over this key and [`SealKey::others`]: one part for each seal.
     pub fn parts(&self) -> impl Iterator<Item = &Self> + Send {
         std::iter::once(self).chain(&self.others)
     }
 
-    /// Name of the seal that has this part.
+    /// Returns the name of the seal that holds this part.
     #[must_use]
     pub fn seal_name(&self) -> &str {
         match self.seal.as_str() {
@@ -249,7 +250,7 @@ impl SealKey {
         }
     }
 
-    /// The seals of all parts, each as `KIND/NAME`, sorted.
+    /// Returns the seals of all parts, each as `KIND/NAME`, sorted.
     #[must_use]
     pub fn seals(&self) -> Vec<String> {
         let id = |part: &Self| {
@@ -268,7 +269,7 @@ impl SealKey {
         self.kept.as_ref().map(|protected| protected.by)
     }
 
-    /// The part of the seal of that name, by itself.
+    /// Returns the part held by the seal `name`, as a standalone key.
     pub(crate) fn part_for_seal(&self, name: &str) -> Option<Self> {
         self.parts()
             .find(|part| part.seal_name() == name)
@@ -287,7 +288,7 @@ impl SealKey {
         self.others.iter_mut().for_each(|part| part.state = state);
     }
 
-    /// Whether everybody who has its public key can make what it opens.
+    /// Whether anyone with the public key can create blobs that this key accepts.
     fn is_forgeable(&self) -> bool {
         self.mechanism == Mechanism::RsaOaep && self.hmac_label.is_none()
     }
@@ -301,13 +302,14 @@ impl SealKey {
         if names.len() > MAX_SEALS || names.len() != self.parts().count() {
             return invalid("a key has too many seals, or the same seal twice");
         }
-        // Who can write to a disk could add such a part, and would have a seal of his own.
+        // An attacker with write access to a disk could add such a part, and so add a seal that they control.
         if self
             .parts()
             .any(|part| part.needs_unseal_keys() || part.is_forgeable())
         {
             return invalid(
-                "a Shamir seal, or an RSA key without an HMAC key, cannot be combined with other seals",
+                "a Shamir seal, or an RSA key without an HMAC key, cannot be combined with other \
+                 seals",
             );
         }
         for part in &self.others {
@@ -319,7 +321,7 @@ impl SealKey {
         Ok(())
     }
 
-    /// Whether it is operators' unseal keys that open it.
+    /// Whether operators' unseal keys are needed to decrypt this key.
     pub(crate) fn needs_unseal_keys(&self) -> bool {
         self.protector_kind() == Some(KeyProtectorKind::Shares)
     }
@@ -332,12 +334,13 @@ impl SealKey {
         decode_key_id(self.hmac_id.as_deref().unwrap_or_default())
     }
 
-    /// Checks one key by itself; an intent may lack canary and fingerprint.
+    /// Validates this key and its other parts. An intent may lack a canary and a fingerprint.
     pub(crate) fn validate(&self) -> Result<(), SealConfigError> {
         let invalid = |reason| Err(SealConfigError::Content(reason));
         if self.version == 0 {
             return invalid("a key has version 0");
         }
+
         let labels = [Some(&self.label), self.hmac_label.as_ref()];
         if labels
             .into_iter()
@@ -348,6 +351,7 @@ impl SealKey {
         }
         self.id_bytes()?;
         self.hmac_id_bytes()?;
+
         match (self.mechanism, self.hmac_label.is_some()) {
             (Mechanism::AesCbcPadHmac, true)
             | (Mechanism::AesGcm, false)
@@ -358,6 +362,7 @@ impl SealKey {
         if self.oaep_hash.is_some() != (self.mechanism == Mechanism::RsaOaep) {
             return invalid("an OAEP hash is required with RSA-OAEP and not allowed otherwise");
         }
+
         let canaries = [self.canary.as_ref(), self.fingerprint.as_ref()];
         if canaries
             .iter()
@@ -375,10 +380,11 @@ impl SealKey {
         if self.state != SealKeyState::Intent && canaries.contains(&None) {
             return invalid("a key in use has no canary");
         }
+
         if self.seal.len() > MAX_LABEL_BYTES {
             return invalid("the name of a seal is too long");
         }
-        // Else whoever has an old key could add a part by which new values are wrapped.
+        // Otherwise anyone with an old key could add a part that wraps new values.
         if self.protector_kind() == Some(KeyProtectorKind::SealKey)
             && self.state != SealKeyState::DecryptOnly
         {
@@ -395,13 +401,14 @@ fn decode_key_id(text: &str) -> Result<Vec<u8>, SealConfigError> {
     hex::decode(text).map_err(|_| SealConfigError::Content("a key id is not hex"))
 }
 
-/// See the module's description.
+/// The cluster's seal configuration. The module documentation lists its invariants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "UnvalidatedSealConfig")]
 pub struct SealConfig {
     format: u32,
     recovery: ShareConfig,
     keys: Vec<SealKey>,
+    /// How often the unseal keys were replaced. `None` if never.
     #[serde(skip_serializing_if = "Option::is_none")]
     rekeys: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -411,7 +418,7 @@ pub struct SealConfig {
     level: Option<u32>,
 }
 
-/// As parsed, before the checks.
+/// A [`SealConfig`] as parsed, before validation.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct UnvalidatedSealConfig {
@@ -423,7 +430,7 @@ struct UnvalidatedSealConfig {
     level: Option<u32>,
 }
 
-/// Checks that `format` and `level` are supported and belong together.
+/// Checks that `format` and `level` are supported and consistent with each other.
 fn validate_format(format: u64, level: Option<u64>) -> Result<(), SealConfigError> {
     let is_supported =
         |level| u32::try_from(level).is_ok_and(|number| FEATURE_LEVELS.contains(&number));
@@ -457,7 +464,7 @@ impl TryFrom<UnvalidatedSealConfig> for SealConfig {
 }
 
 impl SealConfig {
-    /// A configuration at feature level 1. It is checked when it is parsed or opened.
+    /// Creates a configuration at feature level 1. It is not validated until it is serialized, parsed or opened.
     #[must_use]
     pub fn new(recovery: ShareConfig, keys: Vec<SealKey>) -> Self {
         Self {
@@ -476,7 +483,7 @@ impl SealConfig {
         self.level.unwrap_or(1)
     }
 
-    /// A copy at another feature level.
+    /// Returns a copy at another feature level.
     #[must_use]
     pub fn at_level(&self, level: u32) -> Self {
         let level = Some(level).filter(|level| *level != 1);
@@ -487,31 +494,35 @@ impl SealConfig {
         }
     }
 
-    /// The same after operators have got shares of a new key.
+    /// Returns a copy that reflects a rekey, in which operators received shares of a new key.
     #[must_use]
     pub fn after_rekey(&self, recovery: ShareConfig) -> Self {
         let are_unseal_keys = self.active().is_some_and(SealKey::needs_unseal_keys);
-        let rekeys = are_unseal_keys.then(|| self.rekeys().saturating_add(1));
+        let rekeys = if are_unseal_keys {
+            Some(self.rekeys().saturating_add(1))
+        } else {
+            self.rekeys
+        };
         Self {
             recovery,
-            rekeys: rekeys.or(self.rekeys),
+            rekeys,
             ..self.clone()
         }
     }
 
-    /// How often unseal keys were replaced.
+    /// Returns how often the unseal keys were replaced.
     #[must_use]
     pub fn rekeys(&self) -> u32 {
         self.rekeys.unwrap_or_default()
     }
 
-    /// Whether nodes are unsealed by what they were at initialization, so that none can be behind.
+    /// Whether the seal key and the unseal keys are still those from initialization, so that no node can have outdated ones.
     #[must_use]
     pub fn has_initial_keys(&self) -> bool {
         self.keys.len() < 2 && self.rekeys.is_none()
     }
 
-    /// The parts that are `wanted`, each as a key by itself: what one seal sees. It need not pass the checks.
+    /// Returns the parts that match `predicate`, each as a standalone key: one seal's view of the configuration. The result need not be valid.
     pub(crate) fn filter_parts(&self, predicate: impl Fn(&SealKey) -> bool) -> Self {
         let keys = self
             .parts()
@@ -520,7 +531,7 @@ impl SealConfig {
         Self::new(self.recovery, keys.collect())
     }
 
-    /// The same with other records of some parts.
+    /// Returns a copy in which each part is replaced by the record in `changed` with the same fingerprint, if there is one.
     pub(crate) fn with_updated_parts(&self, changed: &[SealKey]) -> Self {
         let updated_part = |key: &SealKey| {
             let changed = changed
@@ -538,7 +549,7 @@ impl SealConfig {
         }
     }
 
-    /// The same with every key on record changed.
+    /// Returns a copy with `change` applied to every key.
     pub(crate) fn try_map_keys<E>(
         &self,
         change: impl FnMut(&SealKey) -> Result<SealKey, E>,
@@ -550,7 +561,7 @@ impl SealConfig {
         })
     }
 
-    /// How the recovery key is shared.
+    /// Returns how the recovery key is split into shares.
     #[must_use]
     pub fn recovery(&self) -> ShareConfig {
         self.recovery
@@ -597,7 +608,7 @@ impl SealConfig {
             .find(|key| key.state == SealKeyState::Active)
     }
 
-    /// The key that is to become the active one, if there is any.
+    /// The key that will become active next, if any.
     #[must_use]
     pub fn prepared(&self) -> Option<&SealKey> {
         self.keys
@@ -605,14 +616,14 @@ impl SealConfig {
             .find(|key| key.state == SealKeyState::Prepared)
     }
 
-    /// A version that no key has had.
+    /// Returns a version number that no key has used.
     #[must_use]
     pub fn next_version(&self) -> u32 {
         let versions = self.keys.iter().map(|key| key.version);
         versions.max().unwrap_or_default().saturating_add(1)
     }
 
-    /// The same with one more key, which is only prepared.
+    /// Returns a copy with `key` added in the prepared state.
     #[must_use]
     pub fn with_prepared_key(&self, mut key: SealKey) -> Self {
         let mut config = self.clone();
@@ -621,7 +632,7 @@ impl SealConfig {
         config
     }
 
-    /// The same after the prepared key was given up. It stays on record, so that no other key gets its version.
+    /// Returns a copy in which the prepared key is abandoned. It stays on record as decrypt-only, so that its version is never reused.
     #[must_use]
     pub fn with_prepared_key_abandoned(&self) -> Self {
         let mut config = self.clone();
@@ -633,7 +644,7 @@ impl SealConfig {
         config
     }
 
-    /// The same after the prepared key has taken over; `None`: there is none.
+    /// Returns a copy in which the prepared key is active, or `None` if no key is prepared.
     #[must_use]
     pub fn with_prepared_key_activated(&self) -> Option<Self> {
         self.prepared()?;
@@ -648,21 +659,21 @@ impl SealConfig {
         Some(config)
     }
 
-    /// Parses and checks; see the module's invariants.
+    /// Parses and validates the stored form. The module documentation lists the invariants.
     ///
     /// # Errors
     /// `Format` or `Level` when a newer version wrote it, else `Parse` or `Content`.
     pub fn from_json(json: &[u8]) -> Result<Self, SealConfigError> {
         let value: serde_json::Value =
             serde_json::from_slice(json).map_err(|e| SealConfigError::Parse(e.to_string()))?;
-        // The format first: a newer one may have other fields.
+        // Check the format first, because a newer one may have different fields.
         let number = |name| value.get(name).and_then(serde_json::Value::as_u64);
         let format = number("format").ok_or(SealConfigError::Content("it has no format"))?;
         validate_format(format, number("level"))?;
         serde_json::from_value(value).map_err(|e| SealConfigError::Parse(e.to_string()))
     }
 
-    /// The stored form.
+    /// Validates the configuration and serializes it to the stored form.
     ///
     /// # Errors
     /// `Content` when the configuration breaks the module's invariants.
@@ -674,15 +685,17 @@ impl SealConfig {
     pub(crate) fn validate(&self) -> Result<(), SealConfigError> {
         let invalid = |reason| Err(SealConfigError::Content(reason));
         validate_format(self.format.into(), self.level.map(u64::from))?;
+
         let ShareConfig { shares, threshold } = self.recovery;
         let is_valid_threshold = match (shares, threshold) {
-            // None have been given out yet.
+            // `(0, 0)` means that no shares have been issued yet.
             (0, 0) | (1, 1) => true,
             (shares, threshold) => threshold > 1 && threshold <= shares,
         };
         if !is_valid_threshold {
             return invalid("the recovery threshold is invalid for the number of shares");
         }
+
         if let Some(break_glass_record) = &self.break_glass {
             if break_glass_record
                 .recipient
@@ -692,13 +705,14 @@ impl SealConfig {
             {
                 return invalid("the record of the break-glass key is too long");
             }
-            // Who can write to a disk could have everything encrypted for a key of his own.
+            // An attacker with write access to a disk could have everything encrypted for a key that they control.
             if self.parts().any(SealKey::is_forgeable) {
                 return invalid(
                     "a break-glass key cannot be combined with an RSA key that has no HMAC key",
                 );
             }
         }
+
         let is_in_cloud = |part: &SealKey| {
             part.protector_kind()
                 .is_some_and(KeyProtectorKind::is_cloud)
@@ -706,6 +720,7 @@ impl SealConfig {
         if self.level.is_none() && self.parts().any(is_in_cloud) {
             return invalid("a cloud seal needs feature level 2");
         }
+
         if self.keys.len() > MAX_KEYS {
             return invalid("it has too many keys");
         }
@@ -723,6 +738,7 @@ impl SealConfig {
                 return invalid("two keys have the same version");
             }
         }
+
         let count = |state| self.keys.iter().filter(|key| key.state == state).count();
         if count(SealKeyState::Active) != 1 {
             return invalid("it must have exactly one active key");

@@ -1,8 +1,6 @@
 //! The software half of an envelope: data encrypted under a key derived from a data key.
 //!
-//! Each value has its own AES-256-GCM key, `HKDF-SHA256(ikm = data key, salt = nonce, info = purpose | path)`, so that
-//! one data key can serve a whole batch and no GCM key is ever used twice. Everything in front of the nonce, the path
-//! and the purpose are associated data: a value cannot be moved to another path, data key or use.
+//! Each value has its own AES-256-GCM key, `HKDF-SHA256(ikm = data key, salt = nonce, info = purpose | path)`, so that one data key can serve a whole batch and no GCM key is ever used twice. The bytes before the nonce, the path and the purpose are associated data, so a value cannot be moved to another path, data key or purpose.
 
 use std::fmt;
 
@@ -15,10 +13,10 @@ use crate::{
     secret::{RandomError, random_array},
 };
 
-/// What a value is for; part of what it is bound to.
+/// The purpose of an encrypted value, to which the value is cryptographically bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DataKeyPurpose {
-    /// A core parameter, opened before unseal.
+    /// A core parameter, decrypted before unsealing.
     CoreParameter,
     /// Barrier ciphertext of a stored value.
     SealWrap,
@@ -50,7 +48,7 @@ impl DataKey {
         self.0.as_slice()
     }
 
-    /// `prefix` with the encrypted `plaintext` behind it: a whole envelope. `None` only for an absurd length.
+    /// Returns a complete envelope: `prefix` followed by the encrypted `plaintext`. Returns `None` only if the plaintext is too long for AES-GCM.
     pub(crate) fn encrypt(
         &self,
         prefix: &[u8],
@@ -70,7 +68,7 @@ impl DataKey {
         )
     }
 
-    /// The plaintext of an envelope made by [`DataKey::encrypt`]; `None` when it does not authenticate.
+    /// Decrypts an envelope from [`DataKey::encrypt`]. Returns `None` if it does not authenticate.
     pub(crate) fn decrypt(
         &self,
         body: &EnvelopeBody<'_>,
@@ -82,7 +80,7 @@ impl DataKey {
         Aes256Gcm::new(&key).decrypt(body.nonce, &aad, body.ciphertext, body.tag)
     }
 
-    /// The cipher key of one value.
+    /// Derives the AES-256-GCM key of one value.
     fn derive_value_key(
         &self,
         nonce: &[u8; NONCE_LEN],
@@ -99,7 +97,7 @@ impl fmt::Debug for DataKey {
     }
 }
 
-/// `head | len(path) u32 BE | path | purpose`: what data is authenticated together with.
+/// Builds the associated data of a value: `header | len(path) u32 BE | path | purpose`.
 pub(crate) fn associated_data(header: &[u8], purpose: DataKeyPurpose, path: &str) -> Vec<u8> {
     let mut aad = Vec::with_capacity(header.len() + path.len() + 32);
     aad.extend_from_slice(header);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! id 16 | (len u16 BE | chunk) × count        a chunk is a blob of suite 4 or 5 (`envelope`)
-//! associated data of a chunk: its head | TAG | id | index u32 BE | count u32 BE | path
+//! associated data of a chunk: its header | DOMAIN_TAG | id | index u32 BE | count u32 BE | path
 //! ```
 //!
 //! Invariants
@@ -19,11 +19,11 @@ use crate::{
     secret::SecretBytes,
 };
 
-/// Read as the length that follows the head in `datakey::bind`, its first bytes exceed every path, so the two never collide.
+/// Follows the header, where `datakey::associated_data` has the path length. Read as a length, its first bytes exceed that of every path, so the two kinds of associated data never collide.
 const DOMAIN_TAG: &[u8] = b"strongroom-direct/1";
 pub(crate) const ID_LEN: usize = 16;
 
-/// What one chunk is bound to.
+/// The value and the position within it to which a chunk is bound.
 #[derive(Clone)]
 pub(crate) struct ChunkPosition {
     pub(crate) path: Arc<str>,
@@ -47,7 +47,7 @@ impl ChunkPosition {
     }
 }
 
-/// The plaintext of each chunk. An empty value has one.
+/// Splits `value` into the plaintext of each chunk. An empty value has one empty chunk.
 pub(crate) fn split_into_chunks(value: &[u8]) -> Vec<&[u8]> {
     if value.is_empty() {
         return vec![value];
@@ -79,7 +79,7 @@ pub(crate) fn decrypt_chunk(
     key.decrypt(&position.associated_data(whole.aad_prefix), whole.sealed)
 }
 
-/// The bytes of a slot.
+/// Encodes the ID and the encrypted chunks as a slot.
 pub(crate) fn encode(id: &[u8; ID_LEN], chunks: &[Vec<u8>]) -> Option<Vec<u8>> {
     let mut out = id.to_vec();
     for chunk in chunks {
@@ -89,7 +89,7 @@ pub(crate) fn encode(id: &[u8; ID_LEN], chunks: &[Vec<u8>]) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// The ID and the chunks of a slot; `None` unless it is exactly of this form.
+/// Parses a slot into its ID and chunks. Returns `None` unless the whole slot is well formed.
 pub(crate) fn parse(slot: &[u8]) -> Option<([u8; ID_LEN], Vec<&[u8]>)> {
     let (id, mut rest) = slot.split_first_chunk()?;
     let mut chunks = Vec::new();

@@ -1,12 +1,10 @@
 //! Entropy augmentation: an HSM's random numbers, mixed into the system's.
 //!
-//! In: seeds from HSMs. Out: a stream that is XORed over bytes of the system's generator. There is one pool in a process, as there is
-//! one such generator.
+//! In: seeds from HSMs. Out: a keystream that is XORed over the output of the system's generator. There is one pool per process, as there is one such generator.
 //!
 //! Invariants
-//! - The stream does not depend on the bytes that it covers, so the result is unpredictable if either source is: a bad HSM
-//!   takes nothing away.
-//! - A seed is added to what was there. The pool moves on with each use, and does not tell what it has given.
+//! - The keystream does not depend on the bytes that it covers, so the result is unpredictable if either source is. A bad HSM cannot reduce the entropy.
+//! - A seed is mixed into the existing state. The pool is ratcheted on each use, so its state does not reveal earlier output.
 //! - No caller that needs random numbers waits for an HSM.
 
 use std::sync::{Mutex, PoisonError};
@@ -16,23 +14,22 @@ use zeroize::Zeroizing;
 
 use crate::hmac_sha256;
 
-/// Bytes that an HSM is asked for at a time: 256 bits and half as many again, as SP 800-90A §8.6.7 wants for a seed.
+/// Bytes requested from an HSM per seed: 1.5 times 256 bits, as SP 800-90A §8.6.7 requires.
 pub(crate) const SEED_LEN: usize = 48;
 
 static POOL: EntropyPool = EntropyPool::new();
 
-/// Mixes the HSM's randomness into `bytes`, which the system's generator has filled. `false`: no HSM has given any, and they are
-/// as they were.
+/// Mixes the HSM's randomness into `bytes`, which the system's generator has filled. Returns `false`, and leaves them unchanged, if no HSM has supplied a seed.
 pub fn mix(bytes: &mut [u8]) -> bool {
     POOL.mix(bytes)
 }
 
-/// Resolves when an HSM has given its first seed. May be dropped.
+/// Resolves once an HSM has supplied its first seed. Cancel safe.
 pub async fn seeded() {
     POOL.seeded.wait().await;
 }
 
-/// Adds what an HSM has given.
+/// Mixes a seed from an HSM into the pool.
 pub(crate) fn add_seed(seed: &[u8]) {
     POOL.add_seed(seed);
     metrics::describe_counter!(
@@ -55,7 +52,7 @@ impl EntropyPool {
         }
     }
 
-    /// Replaces the key by one made of it and `input`; gives the old one.
+    /// Replaces the key with one derived from it and `input`. Returns the old key.
     fn ratchet(&self, input: &[u8]) -> Zeroizing<[u8; 32]> {
         let mut key = self.key.lock().unwrap_or_else(PoisonError::into_inner);
         let old = Zeroizing::new(*key);

@@ -1,4 +1,4 @@
-//! The form of everything the HSM has encrypted: a versioned, self-describing blob.
+//! The format of everything that the HSM has encrypted: a versioned, self-describing blob.
 //!
 //! ```text
 //! magic "SRW" | ver u8 = 1 | suite u8 | key u32 BE | [hkey u32 BE]        hkey: suites 2, 5 and 6
@@ -8,40 +8,40 @@
 //!   iv_len u8 | iv | [mac 32] | ciphertext (suite 4: with its tag)
 //! ```
 //!
-//! In: bytes. Out: their parts, every length checked, before any HSM call. Nothing here decrypts.
+//! In: bytes. Out: their fields, with every length checked before any HSM call. Nothing here decrypts.
 //!
 //! Invariants
-//! - What is parsed encodes back to the same bytes: there is one form of each blob.
+//! - The encoding is canonical: a parsed blob encodes back to the same bytes.
 //! - A barrier value never starts with the magic (`keyring::TERM_LIMIT`).
 
-/// What every blob starts with.
+/// The first bytes of every blob.
 pub(crate) const MAGIC: &[u8; 3] = b"SRW";
 const VERSION: u8 = 1;
 pub(crate) const NONCE_LEN: usize = 12;
 pub(crate) const TAG_LEN: usize = 16;
 pub(crate) const MAC_LEN: usize = 32;
 pub(crate) const GCM_IV_LEN: usize = 12;
-/// Of an IV that the HSM makes itself, on some.
+/// Some HSMs generate GCM IVs of this length.
 pub(crate) const LONG_GCM_IV_LEN: usize = 16;
 pub(crate) const CBC_IV_LEN: usize = 16;
 pub(crate) const DEK_ID_LEN: usize = 16;
 /// A wrapped data key is at most an RSA-8192 block.
 const MAX_WRAPPED_DEK_BYTES: usize = 1024;
 
-/// How a blob was made. The number is what is stored.
+/// The algorithms with which a blob was encrypted. The discriminant is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EnvelopeSuite {
-    /// Data key by the HSM's AES-GCM.
+    /// A data key wrapped with the HSM's AES-GCM.
     DekGcm = 1,
-    /// Data key by the HSM's AES-CBC with padding, authenticated by its HMAC-SHA256.
+    /// A data key wrapped with the HSM's padded AES-CBC, and authenticated with its HMAC-SHA256.
     DekCbcHmac = 2,
-    /// Data key by the HSM's RSA-OAEP.
+    /// A data key wrapped with the HSM's RSA-OAEP.
     DekOaep = 3,
-    /// Whole value by the HSM's AES-GCM.
+    /// The whole value encrypted with the HSM's AES-GCM.
     WholeGcm = 4,
-    /// Whole value by the HSM's AES-CBC with padding, authenticated by its HMAC-SHA256.
+    /// The whole value encrypted with the HSM's padded AES-CBC, and authenticated with its HMAC-SHA256.
     WholeCbcHmac = 5,
-    /// Data key by the HSM's RSA-OAEP, authenticated by its HMAC-SHA256.
+    /// A data key wrapped with the HSM's RSA-OAEP, and authenticated with its HMAC-SHA256.
     DekOaepHmac = 6,
 }
 
@@ -59,7 +59,7 @@ impl EnvelopeSuite {
         .find(|suite| *suite as u8 == byte)
     }
 
-    /// Whether a data key lies between the HSM key and the data.
+    /// Whether the HSM key wraps a data key instead of encrypting the data itself.
     pub(crate) fn has_dek(self) -> bool {
         matches!(
             self,
@@ -67,7 +67,7 @@ impl EnvelopeSuite {
         )
     }
 
-    /// Whether an HMAC key is used beside the encryption key.
+    /// Whether an HMAC key is used in addition to the encryption key.
     pub(crate) fn has_mac(self) -> bool {
         matches!(
             self,
@@ -83,7 +83,7 @@ impl EnvelopeSuite {
         }
     }
 
-    /// Whether the HSM could have made a ciphertext of `len` bytes.
+    /// Whether this suite can produce a ciphertext of `len` bytes.
     fn is_valid_ciphertext_len(self, len: usize) -> bool {
         match self {
             Self::DekGcm | Self::WholeGcm => len >= TAG_LEN,
@@ -93,13 +93,13 @@ impl EnvelopeSuite {
     }
 }
 
-/// Where a blob starts: who made it, for what.
+/// The start of a blob, which names its suite and keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BlobHeader {
     pub(crate) suite: EnvelopeSuite,
     /// Version of the seal key.
     pub(crate) key_version: u32,
-    /// Version of the HMAC key; always equal to `key` in this version of the software.
+    /// Version of the HMAC key, if the suite has one. This version of the software always sets it to `key_version`.
     pub(crate) hmac_key_version: Option<u32>,
 }
 
@@ -152,12 +152,12 @@ fn take_u32(bytes: &[u8]) -> Option<(u32, &[u8])> {
     Some((u32::from_be_bytes(*number), rest))
 }
 
-/// What came out of the HSM.
+/// The output of one encryption with a seal key.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct SealCiphertext {
     pub(crate) iv: Vec<u8>,
     pub(crate) ciphertext: Vec<u8>,
-    /// HMAC-SHA256; suites 2 and 5.
+    /// HMAC-SHA256, in suites 2, 5 and 6.
     pub(crate) mac: Option<[u8; MAC_LEN]>,
 }
 
@@ -171,7 +171,7 @@ impl SealCiphertext {
     }
 }
 
-/// The same, borrowed from a blob.
+/// A [`SealCiphertext`] borrowed from a blob.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SealCiphertextRef<'a> {
     pub(crate) iv: &'a [u8],
@@ -193,26 +193,26 @@ impl SealCiphertextRef<'_> {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct WholeBlob<'a> {
     pub(crate) header: BlobHeader,
-    /// What the HSM authenticates beside the data: everything before `iv_len`.
+    /// The bytes before `iv_len`, which the HSM authenticates together with the data.
     pub(crate) aad_prefix: &'a [u8],
     pub(crate) sealed: SealCiphertextRef<'a>,
 }
 
-/// A blob of suites 1 to 3.
+/// A blob of suites 1 to 3, or 6.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct EnvelopedBlob<'a> {
     pub(crate) header: BlobHeader,
     pub(crate) dek_id: &'a [u8; DEK_ID_LEN],
-    /// What the HSM authenticates beside the data key: everything before `iv_len`.
+    /// The bytes before `iv_len`, which the HSM authenticates together with the data key.
     pub(crate) aad_prefix: &'a [u8],
     pub(crate) wrapped_dek: SealCiphertextRef<'a>,
     pub(crate) body: EnvelopeBody<'a>,
 }
 
-/// What a data key has encrypted, whatever has wrapped that key.
+/// The part of an envelope that the data key encrypted, regardless of how that key is wrapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EnvelopeBody<'a> {
-    /// What the data is bound to, beside its path: everything before `nonce`.
+    /// The bytes before `nonce`. The data is bound to them and to its path.
     pub(crate) prefix: &'a [u8],
     pub(crate) nonce: &'a [u8; NONCE_LEN],
     pub(crate) ciphertext: &'a [u8],
@@ -220,7 +220,7 @@ pub(crate) struct EnvelopeBody<'a> {
 }
 
 impl<'a> EnvelopeBody<'a> {
-    /// The body that is the `rest` of `bytes`.
+    /// Parses the body from `rest`, which must be a suffix of the envelope `bytes`.
     pub(crate) fn parse(bytes: &'a [u8], rest: &'a [u8]) -> Option<Self> {
         let prefix = consumed_prefix(bytes, rest)?;
         let (nonce, rest) = rest.split_first_chunk()?;
@@ -234,7 +234,7 @@ impl<'a> EnvelopeBody<'a> {
     }
 }
 
-/// A blob taken apart.
+/// A parsed blob.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum SealBlob<'a> {
     Whole(WholeBlob<'a>),
@@ -250,7 +250,7 @@ impl SealBlob<'_> {
     }
 }
 
-/// The bytes of a suite 4 or 5 blob. `bound` is [`BlobHeader::encode`]'s.
+/// Encodes a blob of suite 4 or 5. `aad_prefix` is the output of [`BlobHeader::encode`].
 pub(crate) fn encode_whole(aad_prefix: &[u8], sealed: &SealCiphertext) -> Option<Vec<u8>> {
     let mut out = aad_prefix.to_vec();
     push_iv(&mut out, &sealed.iv)?;
@@ -259,7 +259,7 @@ pub(crate) fn encode_whole(aad_prefix: &[u8], sealed: &SealCiphertext) -> Option
     Some(out)
 }
 
-/// The part of a suite 1 to 3 blob before `nonce`. `bound` is [`BlobHeader::encode`]'s followed by the data key's id.
+/// Encodes the part of a data key blob that precedes `nonce`. `aad_prefix` is the output of [`BlobHeader::encode`] followed by the data key's ID.
 pub(crate) fn encode_dek(aad_prefix: &[u8], sealed: &SealCiphertext) -> Option<Vec<u8>> {
     let mut out = aad_prefix.to_vec();
     push_iv(&mut out, &sealed.iv)?;
@@ -285,7 +285,7 @@ fn push_mac(out: &mut Vec<u8>, mac: Option<&[u8; MAC_LEN]>) {
     }
 }
 
-/// Takes a blob apart; `None` for anything that is not exactly a blob of this version.
+/// Parses a blob. Returns `None` unless all of `bytes` is a well-formed blob of this version.
 pub(crate) fn parse(bytes: &[u8]) -> Option<SealBlob<'_>> {
     let (header, rest) = BlobHeader::parse(bytes)?;
     if header.suite.has_dek() {
@@ -320,6 +320,7 @@ fn parse_enveloped<'a>(
 ) -> Option<EnvelopedBlob<'a>> {
     let (dek_id, rest) = rest.split_first_chunk::<DEK_ID_LEN>()?;
     let aad_prefix = consumed_prefix(bytes, rest)?;
+
     let (iv, rest) = take_iv(header.suite, rest)?;
     let (len, rest) = rest.split_first_chunk::<2>()?;
     let len = usize::from(u16::from_be_bytes(*len));
@@ -328,6 +329,7 @@ fn parse_enveloped<'a>(
     }
     let (wrapped, rest) = rest.split_at_checked(len)?;
     let (mac, rest) = take_mac(header.suite, rest)?;
+
     Some(EnvelopedBlob {
         header,
         dek_id,
@@ -341,7 +343,7 @@ fn parse_enveloped<'a>(
     })
 }
 
-/// What of `bytes` lies before its tail `rest`.
+/// Returns the part of `bytes` that precedes its suffix `rest`.
 fn consumed_prefix<'a>(bytes: &'a [u8], rest: &[u8]) -> Option<&'a [u8]> {
     bytes.get(..bytes.len().checked_sub(rest.len())?)
 }

@@ -1,8 +1,8 @@
-//! What can go wrong with the HSM, sorted by what the caller does next.
+//! HSM errors and health states, classified by what the caller does next.
 //!
 //! Invariants
-//! - No text holds a PIN, a key or plaintext. Labels of keys and tokens are configuration and may appear.
-//! - Every PKCS#11 return code has a class, without a catch-all: a new one must be decided on.
+//! - No message contains a PIN, a key or plaintext. Labels of keys and tokens are configuration and may appear.
+//! - Every PKCS#11 return code has a class, without a wildcard arm, so a new code must be classified explicitly.
 
 use std::{fmt, time::Instant};
 
@@ -11,76 +11,77 @@ use serde::{Deserialize, Serialize};
 
 use crate::{config::SealConfigError, secret::RandomError};
 
-/// Why the HSM did not do what it was asked.
+/// Why a seal operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum HsmError {
-    /// It is away or in trouble; it is being reconnected, try again later.
+    /// The HSM is unreachable or failing, and is being reconnected. Retry later.
     #[error("the HSM is not available: {why}")]
     Unavailable {
-        /// For a person.
+        /// The reason, for operators.
         why: String,
     },
-    /// It did not answer in time.
+    /// The HSM did not respond in time.
     #[error("the HSM call timed out")]
     Timeout,
-    /// Too many requests wait for it.
+    /// Too many requests are waiting for the HSM.
     #[error("too many requests are waiting for the HSM")]
     Overloaded,
-    /// The PIN was refused, or is not tried because that could lock the token; an operator must act.
+    /// The PIN was rejected, or is not tried because that could lock the token. An operator must act.
     #[error("the HSM's PIN is not tried: {why}")]
     PinRefused {
-        /// What to do about it.
+        /// The reason and the remedy, for operators.
         why: String,
     },
-    /// Configuration and seal keys do not fit; an operator must act.
+    /// The configuration and the seal keys do not match. An operator must act.
     #[error("the seal is misconfigured: {why}")]
     Misconfigured {
-        /// What does not fit.
+        /// A description of the mismatch.
         why: String,
     },
-    /// The server that keeps the seal key does not give it; try again later.
+    /// A call to the transit or cloud service that protects the seal key failed. Retry later.
     #[error("{why}")]
     KeyServer {
-        /// For a person; it names the type of the seal.
+        /// The reason, for operators. It names the seal type.
         why: String,
     },
-    /// The seal is opened by operators, and not enough of them have given their shares.
+    /// Operators must unseal the node, and have not yet submitted enough shares.
     #[error("the node is waiting for unseal keys")]
     Locked,
-    /// No key under the label.
+    /// The HSM has no key with the label.
     #[error("the HSM has no key labeled `{label}`{hint}")]
     KeyMissing {
-        /// The label looked for.
+        /// The label that was searched for.
         label: String,
-        /// What to do about it, or empty.
+        /// Context or a remedy that is appended to the message. May be empty.
         hint: String,
     },
-    /// More than one key under the label: which one is meant cannot be known.
+    /// Several keys have the label, so the choice is ambiguous.
     #[error(
-        "the HSM has {count} keys labeled `{label}`; there must be exactly one: rename or remove the others, or select one \
-         with key_id"
+        "the HSM has {count} keys labeled `{label}`; there must be exactly one: rename or remove \
+         the others, or select one with key_id"
     )]
     KeyDuplicate {
-        /// The label looked for.
+        /// The label that was searched for.
         label: String,
-        /// How many there are.
+        /// The number of matching keys.
         count: usize,
     },
-    /// A key under the label, but another one than the cluster's.
+    /// A key has the label, but it is not the cluster's key.
     #[error(
-        "the HSM's key labeled `{label}` is not this cluster's key: it does not decrypt data that the cluster's key encrypted"
+        "the HSM's key labeled `{label}` is not this cluster's key: it does not decrypt data that \
+         the cluster's key encrypted"
     )]
     KeyForeign {
-        /// The label looked for.
+        /// The label that was searched for.
         label: String,
     },
-    /// The blob is damaged, was moved, or was made by another key. The HSM is well.
+    /// The blob is damaged, was moved, or was encrypted by another key. The HSM is healthy.
     #[error("a value sealed by the HSM is damaged or was moved")]
     Rejected,
     /// The blob names a key version that the seal configuration does not have.
     #[error("no seal key of version {version} is known")]
     KeyUnknown {
-        /// As in the blob.
+        /// The key version in the blob.
         version: u32,
     },
 }
@@ -101,18 +102,18 @@ impl From<SealConfigError> for HsmError {
     }
 }
 
-/// How the connection to the HSM is.
+/// The state of a seal and of its connection to the HSM.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SealHealth {
-    /// The first attempt to connect is running.
+    /// The first connection attempt is in progress.
     Connecting,
-    /// Waits for operators: see [`HsmError::Locked`].
+    /// Waiting for operators to submit shares; see [`HsmError::Locked`].
     Locked,
     /// Logged in, and the cluster's keys are verified if they are known.
     Ok,
-    /// Away or in trouble; it is being reconnected.
+    /// The HSM is unreachable or failing, and is being reconnected.
     Down {
-        /// Since when.
+        /// When the outage began.
         #[serde(skip, default = "Instant::now")]
         since: Instant,
         /// Why the last attempt failed.
@@ -120,20 +121,20 @@ pub enum SealHealth {
     },
     /// See [`HsmError::PinRefused`].
     PinRefused {
-        /// What to do about it.
+        /// The reason and the remedy, for operators.
         why: String,
     },
-    /// See [`HsmError::Misconfigured`]; also when the cluster's key is missing, doubled or another one.
+    /// See [`HsmError::Misconfigured`]. Also used when the cluster's key is missing, duplicated or replaced by another key.
     Misconfigured {
-        /// What does not fit.
+        /// A description of the mismatch.
         why: String,
     },
-    /// Calls into the module do not return. It recovers when they do; else the process must be restarted.
+    /// Calls into the module do not return. The state clears when they do; otherwise the process must be restarted.
     Stuck,
 }
 
 impl SealHealth {
-    /// This state as the successor of `old`: an outage began when it began, whatever its latest reason is.
+    /// Returns this state as the successor of `previous`. A continuing outage keeps its start time and takes the latest reason.
     pub(crate) fn keeping_outage_start(self, previous: &Self) -> Self {
         match (previous, self) {
             (Self::Down { since, .. }, Self::Down { why: reason, .. }) => Self::Down {
@@ -144,7 +145,7 @@ impl SealHealth {
         }
     }
 
-    /// The error of a call that is refused because of this state; `None` when calls are let through.
+    /// Returns the error with which calls fail in this state, or `None` if calls are allowed.
     #[must_use]
     pub fn call_error(&self) -> Option<HsmError> {
         match self {
@@ -153,11 +154,18 @@ impl SealHealth {
                 why: "the connection is being established".to_owned(),
             }),
             Self::Locked => Some(HsmError::Locked),
-            Self::Down { why: reason, .. } => Some(HsmError::Unavailable { why: reason.clone() }),
-            Self::PinRefused { why: reason } => Some(HsmError::PinRefused { why: reason.clone() }),
-            Self::Misconfigured { why: reason } => Some(HsmError::Misconfigured { why: reason.clone() }),
+            Self::Down { why: reason, .. } => Some(HsmError::Unavailable {
+                why: reason.clone(),
+            }),
+            Self::PinRefused { why: reason } => Some(HsmError::PinRefused {
+                why: reason.clone(),
+            }),
+            Self::Misconfigured { why: reason } => Some(HsmError::Misconfigured {
+                why: reason.clone(),
+            }),
             Self::Stuck => Some(HsmError::Unavailable {
-                why: "calls into the PKCS#11 module do not return; restart this node if this persists"
+                why: "calls into the PKCS#11 module do not return; restart this node if this \
+                      persists"
                     .to_owned(),
             }),
         }
@@ -186,31 +194,31 @@ impl fmt::Display for SealHealth {
     }
 }
 
-/// What a failure inside the module calls for.
+/// Classifies a PKCS#11 error by the recovery that it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pkcs11ErrorClass {
-    /// The module calls the data wrong. So does one with another key or a broken secure channel: the canary decides.
+    /// The module reports invalid data. So does a module with another key or a broken secure channel, so the canary decides.
     Data,
-    /// Either the data or the HSM: the canary decides.
+    /// Either the data or the HSM is at fault. The canary decides.
     Ambiguous,
-    /// A new session may do.
+    /// A new session may be enough.
     Session,
-    /// The login is gone.
+    /// The login was lost.
     Login,
-    /// Reconnect with back-off.
+    /// The device or the library failed. Reconnect with backoff.
     Device,
-    /// The PIN: never again without an operator.
+    /// A PIN error. The PIN is not tried again until an operator acts.
     Pin,
-    /// Configuration or key do not fit; the operator may fix the HSM, so keep looking, slowly.
+    /// The configuration or the key is unsuitable. The operator may fix the HSM, so retry slowly.
     Config,
 }
 
 /// Why a step inside the module failed.
 #[derive(Debug)]
 pub(crate) enum HsmFault {
-    /// The module's or its wrapper's answer, to be classified.
+    /// An error from the module or from cryptoki that has not been classified yet.
     Module(Pkcs11Error),
-    /// Decided already.
+    /// An error that is already classified, and is returned to the caller as it is.
     Final(HsmError),
 }
 
@@ -238,7 +246,7 @@ impl From<SealConfigError> for HsmFault {
     }
 }
 
-/// Short form for messages: `DeviceError@Encrypt`. The wrapper's own `Display` is a paragraph of the specification.
+/// Formats `error` briefly for messages, such as `DeviceError@Encrypt`. cryptoki's own `Display` prints a paragraph of the specification.
 pub(crate) fn describe_pkcs11_error(error: &Pkcs11Error) -> String {
     match error {
         Pkcs11Error::Pkcs11(rv, function) => format!("{rv:?}@{function:?}"),
@@ -263,7 +271,7 @@ pub(crate) fn classify(error: &Pkcs11Error) -> Pkcs11ErrorClass {
         | Pkcs11Error::NotSupported
         | Pkcs11Error::NullFunctionPointer
         | Pkcs11Error::MissingSymbol(_) => Pkcs11ErrorClass::Config,
-        // The module answered something that cannot be: it is not well.
+        // The module returned an impossible result, so it is unhealthy.
         Pkcs11Error::TryFromInt(_)
         | Pkcs11Error::TryFromSlice(_)
         | Pkcs11Error::ParseInt(_)
@@ -274,15 +282,14 @@ pub(crate) fn classify(error: &Pkcs11Error) -> Pkcs11ErrorClass {
     }
 }
 
-/// `CKR_AEAD_DECRYPT_FAILED` of PKCS#11 3.0, which the wrapper does not name.
+/// `CKR_AEAD_DECRYPT_FAILED` of PKCS#11 3.0, for which cryptoki has no variant.
 const AEAD_DECRYPT_FAILED: std::ffi::c_ulong = 0x42;
 
-/// Every return code and why it has its class. Source: measured on SoftHSM, kryoptic, tpm2-pkcs11, opencryptoki and
-/// p11-kit; PKCS#11 3.1 §5.1.
+/// Classifies every return code. Source: measured on SoftHSM, kryoptic, tpm2-pkcs11, opencryptoki and p11-kit; PKCS#11 3.1 §5.1.
 fn classify_return_code(rv: RvError) -> Pkcs11ErrorClass {
     use RvError as R;
     match rv {
-        // What a damaged blob is answered with by modules that tell it apart.
+        // Returned for a damaged blob by modules that distinguish that case.
         R::EncryptedDataInvalid
         | R::EncryptedDataLenRange
         | R::SignatureInvalid
@@ -292,9 +299,9 @@ fn classify_return_code(rv: RvError) -> Pkcs11ErrorClass {
         | R::WrappedKeyInvalid
         | R::WrappedKeyLenRange
         | R::UnknownErrorCode(AEAD_DECRYPT_FAILED) => Pkcs11ErrorClass::Data,
-        // SoftHSM answers a bad tag or bad padding so, and every module a broken device.
+        // SoftHSM returns these for a bad tag or bad padding, and every module for a broken device.
         R::GeneralError | R::FunctionFailed => Pkcs11ErrorClass::Ambiguous,
-        // Session or handles are gone; SoftHSM answers so when its directory is away, too.
+        // The session or the handles are invalid. SoftHSM also returns these when its directory is missing.
         R::SessionHandleInvalid
         | R::SessionClosed
         | R::SessionCount
@@ -305,7 +312,7 @@ fn classify_return_code(rv: RvError) -> Pkcs11ErrorClass {
         | R::OperationActive
         | R::OperationNotInitialized => Pkcs11ErrorClass::Session,
         R::UserNotLoggedIn => Pkcs11ErrorClass::Login,
-        // The device, the token or the library's state.
+        // Failures of the device, the token or the library's state.
         R::DeviceError
         | R::DeviceMemory
         | R::DeviceRemoved
@@ -331,7 +338,7 @@ fn classify_return_code(rv: RvError) -> Pkcs11ErrorClass {
         | R::ExceededMaxIterations
         // Transient on SoftHSM while another process logs in.
         | R::UserPinNotInitialized
-        // Logins of others in this process: reconnecting starts over.
+        // Conflicts with other logins in this process. Reconnecting resets them.
         | R::UserAnotherAlreadyLoggedIn
         | R::UserAlreadyLoggedIn
         | R::UserTooManyTypes
@@ -344,10 +351,10 @@ fn classify_return_code(rv: RvError) -> Pkcs11ErrorClass {
         | R::KeyChanged
         | R::KeyNeeded
         | R::KeyIndigestible
-        // Codes nobody outside the vendor knows: treat the device as not well.
+        // Vendor-specific and unknown codes are treated as device failures.
         | R::VendorDefined(_)
         | R::UnknownErrorCode(_) => Pkcs11ErrorClass::Device,
-        // Any of these at a login counts, or may count, as a try.
+        // At login, each of these counts, or may count, as a PIN attempt.
         R::PinIncorrect
         | R::PinInvalid
         | R::PinLenRange
@@ -356,7 +363,7 @@ fn classify_return_code(rv: RvError) -> Pkcs11ErrorClass {
         | R::PinTooWeak
         | R::NewPinMode
         | R::NextOtp => Pkcs11ErrorClass::Pin,
-        // The token cannot do it, or the key may not be used so.
+        // The token does not support the operation, or the key does not permit it.
         R::MechanismInvalid
         | R::MechanismParamInvalid
         | R::KeyTypeInconsistent
@@ -390,7 +397,7 @@ fn classify_return_code(rv: RvError) -> Pkcs11ErrorClass {
 }
 
 impl HsmError {
-    /// Whether the HSM works, and does not show the key.
+    /// Whether the HSM responds, but does not show the cluster's key.
     pub(crate) fn is_key_absent(&self) -> bool {
         matches!(self, Self::KeyMissing { .. } | Self::KeyForeign { .. })
     }
@@ -404,7 +411,7 @@ pub(crate) fn unavailable(reason: impl Into<String>) -> HsmError {
     HsmError::Unavailable { why: reason.into() }
 }
 
-/// Sorts a fault outside of any request.
+/// Converts a fault by its class alone, without the retry and canary check that a worker applies to a request.
 pub(crate) fn into_hsm_error(fault: HsmFault) -> HsmError {
     match fault {
         HsmFault::Final(error) => error,

@@ -1,6 +1,6 @@
-//! Says what stored keys and values are, without decrypting anything; for `operator storage inspect`.
+//! Describes stored keys and values without decrypting them, for `operator storage inspect`.
 //!
-//! In: stored bytes. Out: layer, lengths, and which key made them.
+//! In: stored bytes. Out: the encryption layer, lengths, and the key term or seal key version.
 
 use crate::{
     barrier, direct,
@@ -8,14 +8,14 @@ use crate::{
     slots,
 };
 
-/// What a stored value is.
+/// The outermost encryption layer of a stored value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ValueLayer {
     /// Encrypted by the barrier.
     Barrier {
         /// Term of the barrier key.
         term: u32,
-        /// Length of the plaintext, bytes.
+        /// Length of the plaintext, in bytes.
         plaintext_len: usize,
     },
     /// A data key wrapped by the HSM, and data encrypted by it.
@@ -24,9 +24,9 @@ pub enum ValueLayer {
         suite: u8,
         /// Version of the seal key in the seal configuration.
         key_version: u32,
-        /// Id of the data key; values written together share one.
+        /// ID of the data key. Values written together share one.
         dek_id: [u8; DEK_ID_LEN],
-        /// Length of what is inside, bytes; for wrapped barrier values that is barrier ciphertext.
+        /// Length of the wrapped content, in bytes. For a seal-wrapped barrier value, the content is barrier ciphertext.
         inner_len: usize,
     },
     /// Encrypted in the HSM as a whole.
@@ -35,18 +35,18 @@ pub enum ValueLayer {
         suite: u8,
         /// Version of the seal key in the seal configuration.
         key_version: u32,
-        /// Length of the HSM's ciphertext, bytes.
+        /// Length of the HSM's ciphertext, in bytes.
         ciphertext_len: usize,
     },
-    /// Wrapped for several keys, each of which opens it.
+    /// Wrapped for several keys, any of which can decrypt it.
     Slots {
         /// Version of the seal key in the seal configuration.
         key_version: u32,
         /// How many seals that key has.
         seals: usize,
-        /// How many of them have wrapped it.
+        /// How many of those seals have wrapped the value.
         wrapped: usize,
-        /// Whether the break-glass key opens it.
+        /// Whether the break-glass key can decrypt the value.
         break_glass: bool,
     },
     /// Encrypted in chunks by the HSM of each seal: direct seal wrap.
@@ -55,23 +55,23 @@ pub enum ValueLayer {
         key_version: u32,
         /// How many seals that key has.
         seals: usize,
-        /// How many of them have encrypted it.
+        /// How many of those seals have encrypted the value.
         wrapped: usize,
-        /// HSM operations that it takes to decrypt it.
+        /// Number of chunks. Decrypting takes one HSM operation for each.
         chunks: usize,
     },
-    /// Starts like a wrapped value, but this version of the software does not know its form.
+    /// Starts like a wrapped value, but has a format that this version does not know.
     UnknownWrapped,
-    /// Neither: plain text such as the seal configuration, or something else.
+    /// Not a recognized ciphertext: plaintext such as the seal configuration, or unknown data.
     Plain,
 }
 
-/// What a stored key is.
+/// The kind of a stored key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoredKeyName {
     /// Plain name of a core parameter.
     Core(String),
-    /// Encrypted name: length of each encrypted segment, bytes (16 more than the plain one).
+    /// An encrypted name. Holds the length of each encrypted segment in bytes, which is 16 more than its plaintext.
     Encrypted(Vec<usize>),
     /// Not written by the barrier.
     Unknown,
@@ -100,6 +100,7 @@ pub fn describe(value: &[u8]) -> ValueLayer {
             break_glass: !slots.break_glass.is_empty(),
         };
     }
+
     if is_envelope(value) {
         return match envelope::parse(value) {
             Some(SealBlob::Enveloped(enveloped)) => ValueLayer::SealWrapped {
@@ -116,6 +117,7 @@ pub fn describe(value: &[u8]) -> ValueLayer {
             None => ValueLayer::UnknownWrapped,
         };
     }
+
     match barrier::parse(value) {
         Some(parts) => ValueLayer::Barrier {
             term: parts.term,

@@ -5,8 +5,7 @@
 //! Invariants
 //! - Exactly one term is active, it is the highest, and terms are `1..0x0100_0000` (so that a barrier value never
 //!   starts like a seal-wrap envelope).
-//! - Stored bytes: `format u8 = 1 | nonce 12 | AES-256-GCM ciphertext | tag 16`, associated data `core/keyring` and the
-//!   format byte; inside is the protobuf message `Message`. Changing a field number makes existing clusters unreadable.
+//! - Stored bytes: `format u8 = 1 | nonce 12 | AES-256-GCM ciphertext | tag 16`, with `core/keyring` and the format byte as associated data. The plaintext is the protobuf message `KeyringMessage`. Changing a field number makes existing clusters unreadable.
 
 use std::fmt;
 
@@ -19,7 +18,7 @@ use crate::{
     secret::{RandomError, random_array},
 };
 
-/// First term that is refused: values start with the term, and `SRW` is what an envelope starts with.
+/// The first invalid term. A barrier value starts with its term, which must not look like `SRW`, the start of an envelope.
 pub(crate) const TERM_LIMIT: u32 = 0x0100_0000;
 
 const FORMAT: u8 = 1;
@@ -27,26 +26,27 @@ const MESSAGE_FORMAT: u32 = 1;
 const KEYRING_PATH: &[u8] = b"core/keyring";
 const NONCE_LEN: usize = 12;
 
-/// Why a keyring could not be made, encrypted or decrypted.
+/// Why a keyring could not be generated, rotated, encrypted or decrypted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyringError {
-    /// The bytes are cut, or do not authenticate under this root key.
+    /// The bytes are truncated, or do not authenticate under this root key.
     #[error("the keyring is damaged or belongs to another root key")]
     Damaged,
     /// Written by another version of the software.
     #[error(
-        "the keyring has format {found}, and this version supports format {known}; run a newer version"
+        "the keyring has format {found}, and this version supports format {known}; run a newer \
+         version"
     )]
     Format {
-        /// As stored.
+        /// The stored format number.
         found: u32,
-        /// What this version writes.
+        /// The format number that this version supports and writes.
         known: u32,
     },
     /// Written by a newer version: storing it again would drop the field.
     #[error("the keyring has a field that this version does not know; run a newer version")]
     UnknownField,
-    /// There are no more terms to rotate to.
+    /// The key terms are exhausted, so the barrier key cannot be rotated again.
     #[error("the keyring has reached the maximum number of terms")]
     Full,
     /// See [`RandomError`].
@@ -54,11 +54,11 @@ pub enum KeyringError {
     Random(#[from] RandomError),
 }
 
-/// The 256-bit key that encrypts the keyring; itself stored only wrapped by the HSM. Wiped on drop.
+/// The 256-bit key that encrypts the keyring. It is stored only wrapped by the seal key. Wiped on drop.
 pub struct RootKey(Zeroizing<[u8; 32]>);
 
 impl RootKey {
-    /// A new random root key.
+    /// Generates a random root key.
     ///
     /// # Errors
     /// See [`RandomError`].
@@ -66,7 +66,7 @@ impl RootKey {
         Ok(Self(random_array()?))
     }
 
-    /// A root key from its 32 bytes; `None` for any other length.
+    /// Creates a root key from 32 bytes. Returns `None` for any other length.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let array: [u8; 32] = bytes.try_into().ok()?;
@@ -94,16 +94,16 @@ pub(crate) struct BarrierTermKey {
     pub(crate) puts_at_install: u64,
 }
 
-/// What may be known of a generation of the barrier key.
+/// The non-secret metadata of one generation of the barrier key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyTerm {
-    /// Which one, from 1.
+    /// The key term, starting at 1.
     pub term: u32,
-    /// When it was installed, milliseconds since the Unix epoch.
+    /// When the key was installed, in milliseconds since the Unix epoch.
     pub install_time_ms: u64,
 }
 
-/// See the module's description. Wiped on drop; no `Clone`, nothing secret in `Debug`.
+/// The decrypted keyring. Wiped on drop; no `Clone`, nothing secret in `Debug`.
 pub struct Keyring {
     /// Ascending by term, never empty; the last one is active.
     pub(crate) keys: Vec<BarrierTermKey>,
@@ -111,15 +111,15 @@ pub struct Keyring {
     pub(crate) hmac_key: Zeroizing<[u8; 32]>,
     audit_salt: Zeroizing<[u8; 32]>,
     ca: KeyringCa,
-    /// Trusted already, and about to take over.
+    /// The prepared CA, which is already trusted and becomes active next.
     next_ca: Option<KeyringCa>,
-    /// Still trusted: certificate, DER.
+    /// DER certificate of the previous CA while it is still trusted; otherwise empty.
     old_ca: Vec<u8>,
-    /// Opaque here; empty in a cluster that does not replicate.
+    /// The replication state, opaque to this crate. Empty in a cluster that does not replicate.
     replication: Zeroizing<Vec<u8>>,
 }
 
-/// A CA of the cluster's own: certificate (DER) and private key (PKCS#8 DER).
+/// A cluster CA: certificate (DER) and private key (PKCS#8 DER).
 #[derive(Clone)]
 struct KeyringCa {
     certificate: Vec<u8>,
@@ -136,13 +136,12 @@ impl KeyringCa {
 }
 
 impl Keyring {
-    /// New random keys, term 1 active.
+    /// Generates a keyring with random keys, in which term 1 is active.
     ///
-    /// `now_ms` is when (milliseconds since the Unix epoch); `ca_certificate` (DER) and `ca_key` (PKCS#8 DER) are kept
-    /// as given.
+    /// `now_ms` is the install time, in milliseconds since the Unix epoch. `ca_certificate` (DER) and `ca_key` (PKCS#8 DER) are stored unchanged.
     ///
     /// # Errors
-    /// `Random` when the system has no random numbers.
+    /// `Random` when the system's random number generator fails.
     pub fn generate(
         now_ms: u64,
         ca_certificate: &[u8],
@@ -165,8 +164,7 @@ impl Keyring {
         })
     }
 
-    /// These keys with another cluster's CA and replication state: what is restored is read by its own keys, while nodes go on trusting the
-    /// cluster they are in.
+    /// Returns this keyring with the CAs and replication state of `other`. Restored data is thus decrypted with its own keys, while nodes keep trusting their current cluster.
     #[must_use]
     pub fn with_ca_of(mut self, other: &Self) -> Self {
         self.ca.clone_from(&other.ca);
@@ -176,7 +174,7 @@ impl Keyring {
         self
     }
 
-    /// Only what a primary shares with its secondaries: no CA and no replication state.
+    /// Returns only the keys that a primary shares with its secondaries, without the CAs and the replication state.
     #[must_use]
     pub fn for_secondary(self) -> Self {
         Self {
@@ -195,8 +193,7 @@ impl Keyring {
             && crate::constant_time_eq(&*self.hmac_key, &*other.hmac_key)
     }
 
-    /// Adds the terms of `primary` that this keyring lacks. `false`, without a change: the two have diverged, so that one cannot read
-    /// what the other writes.
+    /// Adds the terms of `primary` that this keyring lacks. Returns `false`, and changes nothing, if the keyrings have diverged so that one cannot decrypt what the other encrypts.
     #[must_use]
     pub fn adopt_terms(&mut self, primary: Self) -> bool {
         let is_equal = |left: &[u8], right: &[u8]| crate::constant_time_eq(left, right);
@@ -218,7 +215,7 @@ impl Keyring {
         is_compatible
     }
 
-    /// The cluster's replication state, as [`Keyring::set_replication`] was given it.
+    /// Returns the cluster's replication state, as passed to [`Keyring::set_replication`].
     #[must_use]
     pub fn replication(&self) -> &[u8] {
         &self.replication
@@ -241,7 +238,7 @@ impl Keyring {
         &self.ca.key
     }
 
-    /// Certificates of all CAs that nodes know one another by, DER; the first is that of [`Keyring::ca_certificate`].
+    /// Returns the DER certificates of all CAs that nodes trust for authenticating each other. The first is [`Keyring::ca_certificate`].
     #[must_use]
     pub fn trusted_cas(&self) -> Vec<&[u8]> {
         let next = self.next_ca.as_ref().map(|ca| ca.certificate.as_slice());
@@ -250,14 +247,13 @@ impl Keyring {
         certificates.into_iter().flatten().collect()
     }
 
-    /// Has every node trust one more CA, which takes over with the next [`Keyring::advance_ca`]. Nothing if there is one already.
+    /// Adds a CA that every node trusts, and that the next [`Keyring::advance_ca`] activates. Does nothing if a CA is already prepared.
     pub fn prepare_ca(&mut self, certificate: &[u8], key: &[u8]) {
         self.next_ca
             .get_or_insert_with(|| KeyringCa::new(certificate, key));
     }
 
-    /// The prepared CA takes over; or, if there is none, an old one is not trusted any more. To be done when every node works by what was
-    /// before. Returns whether there was anything to do.
+    /// Activates the prepared CA or, if there is none, stops trusting the old one. Call it only after every node has applied the previous step. Returns whether anything changed.
     pub fn advance_ca(&mut self) -> bool {
         if let Some(next) = self.next_ca.take() {
             self.old_ca = std::mem::replace(&mut self.ca, next).certificate;
@@ -266,7 +262,7 @@ impl Keyring {
         !std::mem::take(&mut self.old_ca).is_empty()
     }
 
-    /// Salt of everything that audit devices hash.
+    /// The salt for everything that audit devices hash.
     #[must_use]
     pub fn audit_salt(&self) -> &[u8; 32] {
         &self.audit_salt
@@ -278,7 +274,7 @@ impl Keyring {
         self.keys.last().map_or(0, |key| key.term)
     }
 
-    /// Every term it has a key of, ascending; the last one is active.
+    /// Returns all terms in the keyring, in ascending order. The last one is active.
     #[must_use]
     pub fn terms(&self) -> Vec<KeyTerm> {
         let term = |key: &BarrierTermKey| KeyTerm {
@@ -288,21 +284,21 @@ impl Keyring {
         self.keys.iter().map(term).collect()
     }
 
-    /// Forgets the keys of all `terms` but the active one: what they have encrypted is unreadable for ever. Returns whether there
-    /// were any.
+    /// Deletes the keys of `terms`, except the active one. Data that they encrypted becomes permanently unreadable. Returns whether any key was deleted.
     pub fn retire(&mut self, terms: &[u32]) -> bool {
-        let (active, count_before) = (self.active_term(), self.keys.len());
+        let active = self.active_term();
+        let count_before = self.keys.len();
         self.keys
             .retain(|key| key.term == active || !terms.contains(&key.term));
         self.keys.len() < count_before
     }
 
-    /// Adds a key of the next term and makes it active; older ones stay for reading.
+    /// Adds a key for the next term and makes it active. Older keys remain for decryption.
     ///
-    /// `puts_at_install` is the cluster's count of writes so far, for counting encryptions per term.
+    /// `puts_at_install` is the cluster's current write count, from which the encryptions of each term are counted.
     ///
     /// # Errors
-    /// `Full` at the last term; `Random` when the system has no random numbers.
+    /// `Full` at the last term; `Random` when the system's random number generator fails.
     pub fn rotate(&mut self, now_ms: u64, puts_at_install: u64) -> Result<(), KeyringError> {
         let term = self.active_term().saturating_add(1);
         if term >= TERM_LIMIT {
@@ -317,7 +313,7 @@ impl Keyring {
         Ok(())
     }
 
-    /// The stored form, see the module's description.
+    /// Encrypts the keyring to its stored form, which the module documentation describes.
     ///
     /// # Errors
     /// `Damaged` for a keyring too large to encode.
@@ -333,7 +329,7 @@ impl Keyring {
             .ok_or(KeyringError::Damaged)
     }
 
-    /// Opens what [`Keyring::encrypt`] gave.
+    /// Decrypts the output of [`Keyring::encrypt`].
     ///
     /// # Errors
     /// `Damaged` when the bytes do not authenticate under `root_key`; `Format` or `UnknownField` when a newer version wrote them.
@@ -391,7 +387,7 @@ impl Keyring {
         }
     }
 
-    /// Copies out of `message`, which wipes itself.
+    /// Copies the keys out of `message`, which is wiped when it is dropped.
     fn from_message(message: &KeyringMessage) -> Result<Self, KeyringError> {
         if message.format != MESSAGE_FORMAT {
             return Err(KeyringError::Format {
@@ -399,6 +395,7 @@ impl Keyring {
                 known: MESSAGE_FORMAT,
             });
         }
+
         let mut keys = Vec::with_capacity(message.keys.len());
         let mut previous = 0;
         for key in &message.keys {
@@ -416,6 +413,7 @@ impl Keyring {
         if keys.is_empty() {
             return Err(KeyringError::Damaged);
         }
+
         Ok(Self {
             keys,
             name_key: to_key_array(&message.name_key)?,
@@ -454,7 +452,7 @@ fn to_key_array<const N: usize>(bytes: &[u8]) -> Result<Zeroizing<[u8; N]>, Keyr
     Ok(Zeroizing::new(array))
 }
 
-/// What is inside the ciphertext. Wiped on drop.
+/// The plaintext of the stored keyring. Wiped on drop.
 #[derive(Clone, PartialEq, prost::Message)]
 #[prost(skip_debug)]
 struct KeyringMessage {

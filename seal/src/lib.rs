@@ -1,13 +1,11 @@
 //! Keys of Strongroom: the HSM, the barrier, the keyring, seal wrap and recovery shares.
 //!
-//! In: paths, plaintext, stored bytes, an HSM configuration. Out: ciphertext, stored keys, key records to be stored by
-//! the caller. Nothing here does network I/O, knows HTTP or replication, or writes a file; the one
-//! exception is the PIN guard ([`hsm::guard`]), because a refused PIN must be remembered where it was tried.
+//! In: paths, plaintext, stored bytes, an HSM configuration. Out: ciphertext, stored keys, key records to be stored by the caller. Nothing here does network I/O, knows about HTTP or replication, or writes a file. The one exception is the PIN guard ([`hsm::guard`]), because a rejected PIN must be recorded on the node that tried it.
 //!
 //! Invariants
 //! - Secrets live in types that wipe themselves and show nothing in `Debug` ([`secret`]).
-//! - Bytes from disk, a peer or the HSM are parsed with bounds, never indexed; what does not authenticate is refused.
-//! - Every format starts with a version (or a magic and a version); an unknown one is refused.
+//! - Bytes from disk, a peer or the HSM are parsed with bounds checks, never indexed. Data that does not authenticate is rejected.
+//! - Every format starts with a version (or a magic and a version). An unknown version is rejected.
 #![cfg_attr(
     test,
     allow(
@@ -54,7 +52,7 @@ pub fn hmac_sha256(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
     hmac_length_prefixed(HmacSha256::new(key), parts)
 }
 
-/// As [`hmac_sha256`], with the key already taken in.
+/// Like [`hmac_sha256`], but with an HMAC state that is already keyed.
 pub(crate) fn hmac_length_prefixed(mut mac: HmacSha256, parts: &[&[u8]]) -> [u8; 32] {
     for part in parts {
         let len = u64::try_from(part.len()).unwrap_or(u64::MAX);

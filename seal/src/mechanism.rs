@@ -1,4 +1,4 @@
-//! How a key in the HSM is used, by Vault's names and numbers.
+//! The mechanisms with which an HSM key encrypts, parsed from Vault's names and numbers.
 
 use cryptoki::mechanism::{MechanismType, rsa::PkcsMgfType};
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ pub enum Mechanism {
     RsaOaep,
 }
 
-/// A mechanism that is not supported; the text says why.
+/// An unsupported mechanism. The message gives the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("mechanism {input}: {reason}")]
 pub struct MechanismError {
@@ -24,15 +24,14 @@ pub struct MechanismError {
 }
 
 impl Mechanism {
-    /// The order in which they are tried when none is configured.
+    /// The order in which mechanisms are tried when none is configured.
     pub(crate) const PREFERENCE_ORDER: [Self; 3] =
         [Self::AesGcm, Self::AesCbcPadHmac, Self::RsaOaep];
 
-    /// Parses what Vault's `mechanism` key may hold: a number (decimal or `0x…`) or a name with or without `CKM_`.
-    /// `0` and the empty text mean "choose by what key and token can do": `None`.
+    /// Parses Vault's `mechanism` setting: a number (decimal or `0x…`), or a name with or without `CKM_`. Returns `None` for `0` and the empty string, which select a mechanism that the key and the token support.
     ///
     /// # Errors
-    /// For mechanisms that are refused for a reason, and for unknown ones.
+    /// If the mechanism is unknown or deliberately unsupported.
     pub fn parse(text: &str) -> Result<Option<Self>, MechanismError> {
         let reject = |reason| {
             Err(MechanismError {
@@ -40,25 +39,30 @@ impl Mechanism {
                 reason,
             })
         };
+
         let upper = text.trim().to_ascii_uppercase();
         let name = upper.strip_prefix("CKM_").unwrap_or(&upper);
         let number = name.strip_prefix("0X").map_or_else(
             || name.parse().ok(),
             |hex| u64::from_str_radix(hex, 16).ok(),
         );
+
         match (name, number) {
             ("", _) | (_, Some(0)) => Ok(None),
             ("AES_GCM", _) | (_, Some(0x1087)) => Ok(Some(Self::AesGcm)),
             ("AES_CBC_PAD", _) | (_, Some(0x1085)) => Ok(Some(Self::AesCbcPadHmac)),
             ("RSA_PKCS_OAEP", _) | (_, Some(0x0009)) => Ok(Some(Self::RsaOaep)),
             ("RSA_PKCS", _) | (_, Some(0x0001)) => reject(
-                "PKCS#1 v1.5 encryption is vulnerable to padding-oracle attacks; use CKM_RSA_PKCS_OAEP (0x0009)",
+                "PKCS#1 v1.5 encryption is vulnerable to padding-oracle attacks; use \
+                 CKM_RSA_PKCS_OAEP (0x0009)",
             ),
             ("AES_CBC", _) | (_, Some(0x1082)) => reject(
-                "CBC without padding is not supported; use CKM_AES_CBC_PAD (0x1085) or CKM_AES_GCM (0x1087)",
+                "CBC without padding is not supported; use CKM_AES_CBC_PAD (0x1085) or CKM_AES_GCM \
+                 (0x1087)",
             ),
             _ => reject(
-                "not supported; use CKM_AES_GCM (0x1087), CKM_AES_CBC_PAD (0x1085) or CKM_RSA_PKCS_OAEP (0x0009)",
+                "not supported; use CKM_AES_GCM (0x1087), CKM_AES_CBC_PAD (0x1085) or \
+                 CKM_RSA_PKCS_OAEP (0x0009)",
             ),
         }
     }
@@ -73,7 +77,7 @@ impl Mechanism {
         }
     }
 
-    /// What the token must offer.
+    /// The PKCS#11 mechanisms that the token must support.
     pub(crate) fn required_types(self) -> &'static [MechanismType] {
         match self {
             Self::AesGcm => &[MechanismType::AES_GCM],
@@ -87,7 +91,7 @@ impl Mechanism {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OaepHash {
-    /// SHA-1; for tokens that know no other (SoftHSM).
+    /// SHA-1, for tokens that support no other hash (SoftHSM).
     Sha1,
     /// SHA-224.
     Sha224,

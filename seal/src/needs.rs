@@ -1,11 +1,11 @@
-//! Which seal keys a set of stored values needs, from their headers alone.
+//! Determines which seal keys a set of stored values needs, from their headers alone.
 //!
-//! In: stored bytes, and the seal configuration that belongs to them. Out: the keys, with the number of values that each opens.
+//! In: stored bytes, and their seal configuration. Out: the keys, with the number of values that each decrypts.
 //!
 //! Invariants
 //! - Nothing is decrypted, and memory does not grow with the number of values.
-//! - A value needs any one of the seals that have filled a slot of it.
-//! - An older key that a newer seal key keeps is never listed: its values count for the key that keeps it.
+//! - A value needs any one of the seals that have filled one of its slots.
+//! - An older key that is wrapped by a newer seal key is never listed. Its values count toward the wrapping key.
 
 use std::collections::BTreeMap;
 
@@ -16,22 +16,22 @@ use crate::{
     envelope, slots,
 };
 
-/// More than a valid seal configuration can explain: 256 versions, each with 16 combinations of slots.
+/// One more than a valid seal configuration allows: 256 versions, each with 16 combinations of slots.
 const MAX_GROUPS: usize = 4097;
 
-/// What a stored value says about the keys that open it.
+/// The keys that can decrypt a stored value, according to its header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Wrapping {
     /// Version of the seal key.
     pub version: u32,
-    /// Bit `n` is set if part `n` of that key opens the value.
+    /// Bit `n` is set if part `n` of that key can decrypt the value.
     slots: u8,
-    /// Whether the break-glass key opens it.
+    /// Whether the break-glass key can decrypt the value.
     pub break_glass: bool,
 }
 
 impl Wrapping {
-    /// `None`: `stored` is not wrapped by a seal key.
+    /// Reads the header of `stored`. Returns `None` if no seal key wraps it.
     #[must_use]
     pub fn from_stored(stored: &[u8]) -> Option<Self> {
         if let Some(blob) = envelope::parse(stored) {
@@ -50,7 +50,7 @@ impl Wrapping {
         })
     }
 
-    /// The parts of its key that have filled a slot.
+    /// Iterates over the parts of the seal key that have filled a slot.
     pub(crate) fn parts(self, config: &SealConfig) -> impl Iterator<Item = &SealKey> {
         let parts = config
             .key(self.version)
@@ -62,10 +62,13 @@ impl Wrapping {
             .filter_map(|(part, is_filled)| is_filled.then_some(part))
     }
 
-    /// The keys outside the cluster's data, any one of which opens such a value. Empty: no key on record does.
+    /// Returns the keys outside the cluster's data, any one of which decrypts such a value. Empty if no recorded key does.
     #[must_use]
     pub fn keys(self, config: &SealConfig) -> Vec<&SealKey> {
-        let (mut keys, mut seen, mut pending) = (Vec::new(), vec![self], vec![self]);
+        let mut keys = Vec::new();
+        let mut seen = vec![self];
+        let mut pending = vec![self];
+
         while let Some(wrapping) = pending.pop() {
             for part in wrapping.parts(config) {
                 if part.protector_kind() != Some(KeyProtectorKind::SealKey) {
@@ -74,13 +77,15 @@ impl Wrapping {
                     }
                     continue;
                 }
+
+                // Another seal key wraps this part, so the value needs that key instead.
                 let blob = part
                     .kept
                     .as_ref()
                     .and_then(ProtectedSealKey::blob_if_wrapped_by_seal_key);
                 let parent_wrapping = blob.and_then(|blob| Self::from_stored(&blob));
-                if let Some(parent_wrapping) =
-                    parent_wrapping.filter(|parent_wrapping| !seen.contains(parent_wrapping))
+                if let Some(parent_wrapping) = parent_wrapping
+                    && !seen.contains(&parent_wrapping)
                 {
                     seen.push(parent_wrapping);
                     pending.push(parent_wrapping);
@@ -95,20 +100,20 @@ impl Wrapping {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SealKeyRequirements(BTreeMap<Wrapping, u64>);
 
-/// A key that opens some of the values.
+/// A key that decrypts some of the values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NeededKey {
-    /// Its record, without the parts of other seals.
+    /// The key's record, without the parts of other seals.
     pub key: SealKey,
-    /// Values that it opens.
+    /// Number of values that the key decrypts.
     pub values: u64,
-    /// Those of them that no other seal's key opens.
+    /// How many of those values no other seal's key decrypts.
     pub exclusive_values: u64,
 }
 
 impl NeededKey {
-    /// The type of its seal, as a stanza names it.
+    /// Returns the type of the key's seal, as written in a `seal` stanza.
     #[must_use]
     pub fn seal_type(&self) -> &'static str {
         seal_type_name(self.key.protector_kind())
@@ -121,7 +126,7 @@ impl NeededKey {
     }
 }
 
-/// A record keeps its first label when another static or cloud key takes over.
+/// Returns the name of the key that currently protects `part`. The record's `label` is not updated when another static or cloud key takes over.
 pub(crate) fn physical_label(part: &SealKey) -> &str {
     let protected = part
         .kept
@@ -136,19 +141,19 @@ impl SealKeyRequirements {
         let Some(wrapping) = Wrapping::from_stored(stored) else {
             return;
         };
-        // So many groups include one that no key opens, whatever else follows.
+        // A full map already includes a group that no key decrypts, so further groups can be ignored.
         if self.0.len() < MAX_GROUPS || self.0.contains_key(&wrapping) {
             *self.0.entry(wrapping).or_default() += 1;
         }
     }
 
-    /// Each wrapping that occurs.
+    /// Returns each distinct wrapping that was counted.
     #[must_use]
     pub fn wrappings(&self) -> Vec<Wrapping> {
         self.0.keys().copied().collect()
     }
 
-    /// The keys of `config` that open at least one value, by version and seal.
+    /// Returns the keys of `config` that decrypt at least one value, sorted by version and seal.
     #[must_use]
     pub fn keys(&self, config: &SealConfig) -> Vec<NeededKey> {
         let mut needed = BTreeMap::new();
@@ -173,7 +178,7 @@ impl SealKeyRequirements {
         needed.into_values().collect()
     }
 
-    /// Values that no seal key of `config` opens; the break-glass key may.
+    /// Counts the values that no seal key of `config` decrypts. The break-glass key may still decrypt them.
     #[must_use]
     pub fn without_key(&self, config: &SealConfig) -> u64 {
         self.count(|wrapping| wrapping.keys(config).is_empty())

@@ -1,13 +1,8 @@
-//! Nonces that repeat only together with what they are used for.
+//! Synthetic nonces, which repeat only for identical inputs.
 //!
-//! A virtual machine that is set back to a memory snapshot, or started from one twice, goes on with the state that its random
-//! generators had then, and gives the same "random" numbers again. AES-GCM with one nonce for two plaintexts gives away the
-//! difference of the two and the key that authenticates. So the random number is not the nonce: the nonce is HMAC-SHA256 over it
-//! and everything that is encrypted and authenticated. A number that comes again makes another nonce for another value;
-//! for the same value at the same path it gives the same ciphertext, which tells no more than that.
+//! A virtual machine that is rolled back to a memory snapshot, or started twice from one, resumes with the same random generator state and repeats its "random" numbers. Using one AES-GCM nonce for two plaintexts reveals their XOR and the authentication key. So the nonce is not the random number itself, but HMAC-SHA256 over that number and everything that is encrypted and authenticated. A repeated number then yields a different nonce for a different value. For the same value at the same path it yields the same ciphertext, which reveals only that the two are equal.
 //!
-//! With a generator that works this is as good as a random nonce, and the same limits hold. In the `fips` build only envelopes
-//! use these nonces; the module generates the others.
+//! With a working generator this is as good as a random nonce, and the same limits apply. In the `fips` build only envelopes use these nonces; the FIPS module generates the others.
 //!
 //! Source: the synthetic IV of Rogaway and Shrimpton, "Deterministic Authenticated-Encryption" (2006), here with randomness.
 
@@ -19,19 +14,19 @@ use crate::{
     primitives::{self, HmacSha256},
 };
 
-/// What nonces under one encryption key are made with. Wiped on drop.
+/// Generates the nonces for one encryption key. Wiped on drop.
 pub(crate) struct NonceGenerator(HmacSha256);
 
 impl NonceGenerator {
-    /// For nonces of `key`, which may be any secret.
+    /// Creates the generator for `key`, which may be any secret.
     pub(crate) fn for_key(key: &[u8]) -> Self {
         let nonce_key = Zeroizing::new(hmac_sha256(key, &[b"strongroom-nonce/1"]));
         Self(HmacSha256::new(nonce_key.as_slice()))
     }
 
-    /// The nonce for encrypting `about`: plaintext and associated data.
+    /// Generates a nonce for one encryption. `inputs` are its plaintext and associated data.
     pub(crate) fn generate<const N: usize>(&self, inputs: &[&[u8]]) -> [u8; N] {
-        // From user space: a system call for each value would cost as much as the rest.
+        // Use the user-space generator: a system call for each value would cost as much as the rest.
         let mut random = Zeroizing::new([0; 32]);
         primitives::rng().fill_bytes(&mut *random);
         self.derive(&random, inputs)

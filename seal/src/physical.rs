@@ -1,10 +1,10 @@
-//! Physical keys: what an operator creates and destroys, as opposed to the versions of the seal key that use them.
+//! Physical keys: the keys that an operator creates and destroys, as opposed to the versions of the seal key that use them.
 //!
 //! In: a seal configuration, and the seals of a node's configuration file. Out: names of HSM, static, transit, cloud and unseal keys.
 //!
 //! Invariants
-//! - Two names that may be the same key count as the same key: a seal's name says nothing about the device behind it.
-//! - A key that a node plans from its configuration is [wanted](SealConfig::is_acceptable_next_key) by that configuration.
+//! - Two names that may refer to the same key count as the same key, because a seal's name does not identify the device behind it.
+//! - A key that a node plans from its configuration is [acceptable](SealConfig::is_acceptable_next_key) to that configuration.
 
 mod cloud;
 
@@ -29,13 +29,13 @@ const SHAMIR: &str = "shamir";
 pub struct PhysicalKeyName {
     /// Name of the seal that uses it.
     pub seal: String,
-    /// The type of that seal, as a stanza names it.
+    /// The type of that seal, as written in a `seal` stanza.
     pub seal_type: String,
     /// `CKA_LABEL`, the ID of a static key, the path of a transit key, the ARN of an AWS key, or the name of a Google or Azure key version.
     pub label: String,
     /// `CKA_ID` in hex; for unseal keys, the number of rekeys before them; otherwise empty.
     pub id: String,
-    /// Whether it is the HMAC key that goes with an HSM key.
+    /// Whether this is the HMAC key that accompanies an HSM key.
     pub is_hmac: bool,
 }
 
@@ -57,9 +57,13 @@ impl PhysicalKeyName {
     /// Whether destroying one may destroy the other.
     #[must_use]
     pub fn is_same_key(&self, other: &Self) -> bool {
-        let cloud = self.cloud().filter(|_| self.seal_type == other.seal_type);
-        (self.has_label_of(other) && self.id == other.id)
-            || cloud.is_some_and(|cloud| cloud::is_same_key(cloud, &self.label, &other.label))
+        if self.has_label_of(other) && self.id == other.id {
+            return true;
+        }
+        self.seal_type == other.seal_type
+            && self
+                .cloud()
+                .is_some_and(|cloud| cloud::is_same_key(cloud, &self.label, &other.label))
     }
 
     /// Whether it is in a cloud's key service.
@@ -92,7 +96,7 @@ impl PhysicalKeyName {
     }
 }
 
-/// What one `seal` stanza names.
+/// The keys that one `seal` stanza names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ConfiguredKey {
@@ -125,19 +129,23 @@ impl ConfiguredKey {
         });
     }
 
-    /// Whether the stanza selects `key`, if that is in its seal.
+    /// Whether the stanza selects `key`, assuming that the key is in this stanza's seal.
     #[must_use]
     pub fn selects(&self, key: &PhysicalKeyName) -> bool {
         let configured = &self.key;
         configured.has_label_of(key) && (configured.id.is_empty() || configured.id == key.id)
     }
 
-    /// Whether the stanza may select `key`: only a cloud knows the target of an alias, and the current version of a key.
+    /// Whether the stanza may select `key`. Only the cloud service knows the target of an alias and the current version of a key.
     #[must_use]
     pub fn may_select(&self, key: &PhysicalKeyName) -> bool {
-        let cloud = key.cloud().filter(|_| self.key.seal_type == key.seal_type);
-        self.selects(key)
-            || cloud.is_some_and(|cloud| cloud::may_resolve_to(cloud, &self.key.label, &key.label))
+        if self.selects(key) {
+            return true;
+        }
+        self.key.seal_type == key.seal_type
+            && key
+                .cloud()
+                .is_some_and(|cloud| cloud::may_resolve_to(cloud, &self.key.label, &key.label))
     }
 
     /// Whether `part` is the key of this stanza, or one that the server generated to replace it.
@@ -163,7 +171,7 @@ impl ConfiguredKey {
     }
 }
 
-/// The stanzas that take part in new seal keys.
+/// Iterates over the enabled stanzas, each of which gets a part in new seal keys.
 pub fn enabled(configured: &[ConfiguredKey]) -> impl Iterator<Item = &ConfiguredKey> {
     configured.iter().filter(|stanza| !stanza.disabled)
 }
@@ -180,9 +188,9 @@ pub fn have_same_seals(left: &[ConfiguredKey], right: &[ConfiguredKey]) -> bool 
     enabled(left).count() == enabled(right).count() && enabled(left).all(is_in_right)
 }
 
-/// The key that `part` is, or is encrypted by. For a key that another seal key keeps: the one it was created with.
+/// Names the physical key that `part` is, or is encrypted by. For a part wrapped by another seal key, names the key that it was created with.
 fn physical_key_name(part: &SealKey, rekeys: u32) -> PhysicalKeyName {
-    // The intent for a key outside an HSM has no `kept` yet, and unlike an HSM's it has no ID.
+    // The intent for a software key has no `kept` yet. Unlike the intent for an HSM key, it has no ID.
     let is_software_intent = part.state == SealKeyState::Intent
         && part.origin == KeyOrigin::Generated
         && part.cka_id.is_empty();
@@ -207,7 +215,7 @@ fn physical_key_name(part: &SealKey, rekeys: u32) -> PhysicalKeyName {
     }
 }
 
-/// The key that `part`, which is in no HSM, was created with. Only its label is on record.
+/// Names the key that the software key `part` was created with. Only its label is recorded, so the seal type is inferred.
 fn original_key_name(part: &SealKey, rekeys: u32) -> PhysicalKeyName {
     let protector_kind = match (part.label.as_str(), cloud::service_of_part(part)) {
         (_, Some(cloud)) => cloud,
@@ -237,7 +245,7 @@ impl SealConfig {
         std::iter::once(name).chain(hmac).collect()
     }
 
-    /// Keys that encrypted `part` before the present one did, as far as that is on record.
+    /// Returns the keys that encrypted `part` before the current one, as far as they are recorded.
     #[must_use]
     pub fn former_keys(&self, part: &SealKey) -> Vec<PhysicalKeyName> {
         /// Bounds the list: the count comes from stored data.
@@ -245,7 +253,8 @@ impl SealConfig {
         if part.kept.is_none() {
             return Vec::new();
         }
-        let (original, rekeys) = (original_key_name(part, self.rekeys()), self.rekeys());
+        let rekeys = self.rekeys();
+        let original = original_key_name(part, rekeys);
         if original.is_unseal_key() {
             let earlier = rekeys.saturating_sub(MAX_REKEYS)..rekeys;
             return earlier.map(PhysicalKeyName::unseal_keys).collect();
@@ -253,23 +262,28 @@ impl SealConfig {
         vec![original]
     }
 
-    /// Every physical key that takes part in opening a value of this version of the seal key.
+    /// Returns every physical key that is involved in decrypting a value of this seal key version.
     #[must_use]
     pub fn keys_of_version(&self, version: u32) -> Vec<PhysicalKeyName> {
-        let (mut keys, mut seen, mut pending) = (Vec::new(), vec![version], vec![version]);
+        let mut keys = Vec::new();
+        let mut seen = vec![version];
+        let mut pending = vec![version];
+
         while let Some(version) = pending.pop() {
             for part in self.key(version).into_iter().flat_map(SealKey::parts) {
                 if part.protector_kind() != Some(KeyProtectorKind::SealKey) {
                     keys.extend(self.physical_keys(part));
                     continue;
                 }
+
+                // Another seal key wraps this part, so that key's physical keys count instead.
                 let blob = part
                     .kept
                     .as_ref()
                     .and_then(ProtectedSealKey::blob_if_wrapped_by_seal_key);
                 let parent_version = blob.and_then(|blob| wrapped_by(&blob));
-                if let Some(parent_version) =
-                    parent_version.filter(|parent_version| !seen.contains(parent_version))
+                if let Some(parent_version) = parent_version
+                    && !seen.contains(&parent_version)
                 {
                     seen.push(parent_version);
                     pending.push(parent_version);
@@ -279,7 +293,7 @@ impl SealConfig {
         keys
     }
 
-    /// The physical keys by which a node with this configuration unseals.
+    /// Returns the physical keys with which a node unseals under this configuration.
     #[must_use]
     pub fn active_keys(&self) -> Vec<PhysicalKeyName> {
         let parts = self.active_parts();
@@ -307,7 +321,7 @@ impl SealConfig {
     }
 }
 
-/// Whether `key` has one part for each enabled stanza, and each `fits`.
+/// Whether `key` has exactly one part for each enabled stanza, and each pair satisfies `is_match`.
 fn matches_stanzas(
     key: &SealKey,
     configured: &[ConfiguredKey],

@@ -1,4 +1,4 @@
-//! The facts of the seal report: what a stored value's header says about its protection, and what an HSM says about a key.
+//! Data for the seal report: the protection shown by a stored value's header, and the key attributes reported by an HSM.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,26 +17,26 @@ use crate::{
 pub enum OutermostLayer {
     /// No known header.
     Unrecognized,
-    /// The barrier alone.
+    /// Only the barrier.
     Barrier,
     /// A data key that the seal key wraps.
     Envelope,
     /// An envelope for a value that the seal key cannot encrypt in one call: the key is RSA, or the value is too long.
     EnvelopeOnly,
-    /// The seal key itself, in one call.
+    /// The seal key encrypted the whole value directly, in one call.
     Whole,
     /// The seal key itself, in chunks: direct seal wrap.
     Direct,
 }
 
-/// What the header of a stored value says.
+/// The protection of a stored value, according to its header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProtectionHeader {
-    /// See [`OutermostLayer`].
+    /// The outermost layer of encryption.
     pub outer: OutermostLayer,
     /// The version of the seal key; for [`OutermostLayer::Barrier`], the key term.
     pub version: u32,
-    /// Bit `n` is set if the `n`th of [`SealKey::parts`] has wrapped the value.
+    /// A bit mask in which bit `n` is set if the `n`th of [`SealKey::parts`] has wrapped the value.
     pub parts: u8,
 }
 
@@ -48,6 +48,7 @@ pub fn header(stored: &[u8]) -> ProtectionHeader {
         version,
         parts,
     };
+
     if let Some(slots) = slots::parse(stored) {
         let filled = slots.seals.iter().filter(|slot| !slot.is_empty());
         let slot_encryption = |slot: &&[u8]| {
@@ -66,12 +67,16 @@ pub fn header(stored: &[u8]) -> ProtectionHeader {
         };
         return new_header(outer, slots.key_version, filled_slots(&slots.seals));
     }
+
     if let Some(blob) = envelope::parse(stored) {
         return new_header(outermost_layer(&blob), blob.header().key_version, 1);
     }
-    match barrier::parse(stored).filter(|_| !stored.starts_with(envelope::MAGIC)) {
-        Some(parts) => new_header(OutermostLayer::Barrier, parts.term, 0),
-        None => new_header(OutermostLayer::Unrecognized, 0, 0),
+
+    match barrier::parse(stored) {
+        Some(parts) if !stored.starts_with(envelope::MAGIC) => {
+            new_header(OutermostLayer::Barrier, parts.term, 0)
+        }
+        Some(_) | None => new_header(OutermostLayer::Unrecognized, 0, 0),
     }
 }
 
@@ -95,13 +100,13 @@ fn outermost_layer(blob: &SealBlob<'_>) -> OutermostLayer {
     }
 }
 
-/// The type of the seal that has `part`, as in the configuration.
+/// Returns the type of the seal that holds `part`, as written in a `seal` stanza.
 #[must_use]
 pub fn seal_type(part: &SealKey) -> &'static str {
     seal_type_name(part.protector_kind())
 }
 
-/// The algorithm that `part` is used with.
+/// Returns the name of the algorithm that `part` is used with.
 #[must_use]
 pub fn mechanism(part: &SealKey) -> &'static str {
     if part.kept.is_some() {
@@ -113,7 +118,7 @@ pub fn mechanism(part: &SealKey) -> &'static str {
     }
 }
 
-/// The attributes of a key object. `None`: the HSM did not report it.
+/// The attributes of a key object. A field is `None` if the HSM did not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyObjectAttributes {
     /// `CKA_SENSITIVE`.

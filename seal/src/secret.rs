@@ -1,26 +1,25 @@
-//! Byte strings and texts that wipe themselves on drop and never show their content.
+//! Byte and text strings that are wiped on drop and never print their content.
 
 use std::{fmt, ops::Deref};
 
 use zeroize::Zeroizing;
 
-/// The operating system gave no random numbers.
+/// The operating system's random number generator failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the operating system's random number generator failed")]
 pub struct RandomError;
 
-/// Fills `out` from the operating system's generator (in the `fips` build, the module's), and an HSM's if there is
-/// [entropy augmentation](crate::entropy).
+/// Fills `out` from the operating system's generator (in the `fips` build, the FIPS module's). With [entropy augmentation](crate::entropy), an HSM's randomness is mixed in.
 ///
 /// # Errors
-/// `RandomError` when it has none; happens only on a broken system.
+/// `RandomError` if the generator fails, which happens only on a broken system.
 pub fn fill_random(out: &mut [u8]) -> Result<(), RandomError> {
     crate::primitives::fill_random(out)?;
     crate::entropy::mix(out);
     Ok(())
 }
 
-/// `N` random bytes in a wiping array.
+/// Returns `N` random bytes in an array that is wiped on drop.
 ///
 /// # Errors
 /// See [`fill_random`].
@@ -34,7 +33,7 @@ pub fn random_array<const N: usize>() -> Result<Zeroizing<[u8; N]>, RandomError>
 pub struct SecretBytes(Zeroizing<Vec<u8>>);
 
 impl SecretBytes {
-    /// `len` random bytes from the operating system.
+    /// Generates `len` random bytes with [`fill_random`].
     ///
     /// # Errors
     /// See [`fill_random`].

@@ -1,14 +1,12 @@
 //! Recovery shares: Shamir's scheme in Vault's layout and field.
 //!
-//! In: a secret, or shares. Out: shares `y… | x` (one byte longer than the secret), or the secret. One share of one is
-//! the secret itself, as in Vault.
+//! In: a secret, or shares. Out: shares `y… | x` (one byte longer than the secret), or the secret. With one share and a threshold of one, the share is the secret itself, as in Vault.
 //!
-//! The arithmetic is `blahaj`'s, which works in GF(2^8) modulo 0x11d; Vault works modulo 0x11b. The two fields are
-//! isomorphic, so secrets and shares are mapped across: the map sends 2 (a generator there) to 3 (a generator here).
+//! The arithmetic is `blahaj`'s, which works in GF(2^8) modulo 0x11d; Vault works modulo 0x11b. The two fields are isomorphic, so secrets and shares are mapped between them: the map sends 2 (a generator of `blahaj`'s field) to 3 (a generator of Vault's).
 //!
 //! Invariants
 //! - Every share has its own random x, never 0 (a share at 0 would be the secret).
-//! - A wrong set of shares is not told from a right one here: compare the recovered key with the wrapped copy.
+//! - A wrong set of shares is not detected here. The caller must compare the recovered key with the wrapped copy.
 
 use blahaj::{Share, Sharks};
 use rand::seq::SliceRandom;
@@ -16,13 +14,13 @@ use zeroize::Zeroizing;
 
 use crate::secret::SecretBytes;
 
-/// Why shares could not be made or combined.
+/// Why a secret could not be split, or shares could not be combined.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ShareError {
-    /// `1 ≤ threshold ≤ shares ≤ 255`, and threshold 1 only with one share.
+    /// The parameters violate `1 ≤ threshold ≤ shares ≤ 255`, or the threshold is 1 with more than one share.
     #[error("the threshold must be between 2 and the number of shares, or both 1")]
     Threshold,
-    /// There is nothing to share.
+    /// The secret to split is empty.
     #[error("the secret is empty")]
     EmptySecret,
     /// Combining needs exactly the threshold of shares.
@@ -30,10 +28,10 @@ pub enum ShareError {
     Count {
         /// The threshold.
         needed: u8,
-        /// What was given.
+        /// The number of shares provided.
         given: usize,
     },
-    /// A share is too short, of another length than the others, or has x = 0.
+    /// A share is too short, differs in length from the others, or has x = 0.
     #[error("a share is malformed")]
     Malformed,
     /// Two shares have the same x.
@@ -41,10 +39,10 @@ pub enum ShareError {
     Duplicate,
 }
 
-/// Splits `secret` into `shares` shares, any `threshold` of which give it back.
+/// Splits `secret` into `shares` shares, any `threshold` of which reconstruct it.
 ///
 /// # Errors
-/// `Threshold` and `EmptySecret` for parameters that make no sense.
+/// `Threshold` or `EmptySecret` for invalid parameters.
 pub fn split(
     secret: &[u8],
     shares: u8,
@@ -57,6 +55,7 @@ pub fn split(
     if shares == 1 {
         return Ok(vec![Zeroizing::new(secret.to_vec())]);
     }
+
     let field = FieldIsomorphism::new();
     let mapped = Zeroizing::new(
         secret
@@ -64,6 +63,7 @@ pub fn split(
             .map(|y| field.to_library_field(*y))
             .collect::<Vec<_>>(),
     );
+
     // All 255 points are computed and a random choice is kept, so that x is random as in Vault.
     let mut rng = crate::primitives::rng();
     let mut points: Vec<Share> = Sharks(threshold).dealer_rng(&mapped, &mut rng).collect();
@@ -82,10 +82,10 @@ pub fn split(
         .collect())
 }
 
-/// Gives back the secret of exactly `threshold` shares.
+/// Reconstructs the secret from exactly `threshold` shares.
 ///
 /// # Errors
-/// One for each way a set of shares can be unusable. Shares of another secret are not noticed.
+/// A [`ShareError`] if the set of shares is unusable. Shares of another secret are not detected.
 pub fn combine<S: AsRef<[u8]>>(shares: &[S], threshold: u8) -> Result<SecretBytes, ShareError> {
     if threshold == 0 {
         return Err(ShareError::Threshold);
@@ -103,15 +103,18 @@ pub fn combine<S: AsRef<[u8]>>(shares: &[S], threshold: u8) -> Result<SecretByte
     if let [only] = shares {
         return Ok(only.as_ref().to_vec().into());
     }
+
     let field = FieldIsomorphism::new();
     let mut seen = [false; 256];
     let mut points = Vec::with_capacity(shares.len());
     for share in shares {
-        let (Some((&x, y)), true) = (share.as_ref().split_last(), len > 1) else {
+        let Some((&x, y)) = share.as_ref().split_last() else {
             return Err(ShareError::Malformed);
         };
+        if y.is_empty() || x == 0 {
+            return Err(ShareError::Malformed);
+        }
         match seen.get_mut(usize::from(x)) {
-            _ if x == 0 => return Err(ShareError::Malformed),
             Some(seen) if !*seen => *seen = true,
             _ => return Err(ShareError::Duplicate),
         }
@@ -120,6 +123,7 @@ pub fn combine<S: AsRef<[u8]>>(shares: &[S], threshold: u8) -> Result<SecretByte
         point.extend(y.iter().map(|y| field.to_library_field(*y)));
         points.push(Share::try_from(point.as_slice()).map_err(|_| ShareError::Malformed)?);
     }
+
     let mut secret = Sharks(threshold)
         .recover(&points)
         .map(Zeroizing::new)
@@ -150,11 +154,12 @@ impl FieldIsomorphism {
             to_vault: [0; 256],
             from_vault: [0; 256],
         };
-        let (mut library_element, mut vault_element) = (1_u8, 1_u8);
+        let mut library_element = 1_u8;
+        let mut vault_element = 1_u8;
         for _ in 0..255 {
             field.insert_pair(library_element, vault_element);
             library_element = double(library_element, 0x1d);
-            // Times 3 is times 2 plus once.
+            // Multiply by 3: doubling, plus the element itself.
             vault_element ^= double(vault_element, 0x1b);
         }
         field
@@ -181,7 +186,7 @@ impl FieldIsomorphism {
     }
 }
 
-/// Times 2 in GF(2^8) modulo 0x100 + `reduce`.
+/// Multiplies `byte` by 2 in GF(2^8) modulo 0x100 + `polynomial`.
 fn double(byte: u8, polynomial: u8) -> u8 {
     (byte << 1) ^ if byte & 0x80 == 0 { 0 } else { polynomial }
 }

@@ -1,17 +1,16 @@
-//! The format of a value that several keys can open: a slot for each seal, and one for the break-glass key.
+//! The format of a value that several keys can decrypt: a slot for each seal, and one for the break-glass key.
 //!
 //! ```text
 //! magic "SRW" | ver u8 = 2 | suite u8 | key u32 BE | count u8 | (len u32 BE | slot) × (count + 1)
 //! suite 7: each slot holds the value
-//! suite 8: each slot holds one and the same data key; then nonce 12 | ciphertext | tag 16
+//! suite 8: each slot holds the same data key; then nonce 12 | ciphertext | tag 16
 //! suite 9: each slot holds the value in chunks (`direct`); also used with one seal, and never with a break-glass key
 //! ```
 //!
-//! The slot of a seal is a core blob of `envelope`, or empty if that seal was away. Slots are in the order of the key's parts in the
-//! seal configuration. The last one is the break-glass key's, empty if the cluster has none.
+//! A seal's slot is a core parameter blob (see `envelope`), or empty if that seal was unavailable. Slots are in the order of the key's parts in the seal configuration. The last slot belongs to the break-glass key, and is empty if the cluster has none.
 //!
 //! Invariants
-//! - Each slot authenticates itself and its key's version. Who removes one makes a value partly wrapped, or damaged; never another value.
+//! - Each slot authenticates itself and its key's version. Removing a slot makes a value partially wrapped or damaged, but never turns it into another value.
 
 use crate::{
     config::MAX_SEALS,
@@ -19,24 +18,24 @@ use crate::{
 };
 
 const VERSION: u8 = 2;
-/// See the module's description.
+/// The module documentation describes the suites.
 pub(crate) const SUITE_WHOLE: u8 = 7;
 pub(crate) const SUITE_DATA_KEY: u8 = 8;
 pub(crate) const SUITE_DIRECT: u8 = 9;
 
-/// A blob taken apart.
+/// A parsed blob with slots.
 pub(crate) struct SlottedBlob<'a> {
     /// Version of the seal key.
     pub(crate) key_version: u32,
     pub(crate) seals: Vec<&'a [u8]>,
     pub(crate) break_glass: &'a [u8],
-    /// With suite 8.
+    /// The data that the data key encrypted. Set only for suite 8.
     pub(crate) body: Option<EnvelopeBody<'a>>,
-    /// Suite 9.
+    /// Whether the suite is 9, direct seal wrap.
     pub(crate) is_direct: bool,
 }
 
-/// Everything up to the end of the last slot.
+/// Encodes a blob up to the end of its last slot.
 pub(crate) fn encode(
     suite: u8,
     key_version: u32,
@@ -54,13 +53,14 @@ pub(crate) fn encode(
     Some(out)
 }
 
-/// `None` for anything that is not exactly a blob of this form.
+/// Parses a blob. Returns `None` unless all of `bytes` is well formed.
 pub(crate) fn parse(bytes: &[u8]) -> Option<SlottedBlob<'_>> {
     let header = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
     let (&[version, suite, k0, k1, k2, k3, count], mut rest) = header;
     if version != VERSION || !(1..=MAX_SEALS).contains(&usize::from(count)) {
         return None;
     }
+
     let mut seals = Vec::new();
     for _ in 0..=count {
         let (len, tail) = rest.split_first_chunk()?;
@@ -68,6 +68,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<SlottedBlob<'_>> {
         seals.push(slot);
         rest = tail;
     }
+
     let body = match suite {
         SUITE_WHOLE if rest.is_empty() => None,
         SUITE_DIRECT if rest.is_empty() && seals.last()?.is_empty() => None,
@@ -83,7 +84,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<SlottedBlob<'_>> {
     })
 }
 
-/// Version of the HSM key that `stored` says it was wrapped by, in either way; `None`: it is not wrapped.
+/// Returns the seal key version in the header of `stored`, in either format, or `None` if it is not wrapped.
 #[must_use]
 pub fn wrapped_by(stored: &[u8]) -> Option<u32> {
     let envelope_version = envelope::parse(stored).map(|blob| blob.header().key_version);

@@ -1,19 +1,14 @@
-//! Seal wrap: barrier ciphertext inside an envelope that only the HSM can open.
+//! Seal wrap: barrier ciphertext inside an envelope that only the HSM can decrypt.
 //!
-//! In: a path and barrier ciphertext. Out: an envelope (`envelope` has the bytes), or back.
+//! In: a path and barrier ciphertext. Out: an envelope (`envelope` defines the format). Unwrapping reverses this.
 //!
-//! Two strengths. [`SealWrapper::wrap`] encrypts under data keys that many values share: who reads one in this process's
-//! memory can make envelopes under it for ever. [`SealWrapper::hsm_seal`] has the HSM encrypt the value itself, so that no
-//! memory is enough; it is for the few values that must not be forged, such as root tokens. [`SealWrapper::wrap_direct`] does that
-//! for a mount's values of any size, and caches nothing.
+//! There are two levels of protection. [`SealWrapper::wrap`] encrypts under data keys that many values share, so an attacker who reads one from this process's memory can forge envelopes under it indefinitely. With [`SealWrapper::hsm_seal`] the HSM encrypts the value itself, so reading memory is not enough; it is for the few values that must not be forged, such as root tokens. [`SealWrapper::wrap_direct`] does the same for a mount's values of any size, and caches nothing.
 //!
 //! Invariants
-//! - None opens what another has made.
-//! - One data key serves at most `MAX_VALUES_PER_DEK` values and `DEK_LIFETIME` seconds of writes, so the HSM's speed bounds
-//!   batches, not writes; each value has a key of its own derived from it.
-//! - What the HSM has opened is cached by everything it authenticates about it, at most `CACHE_CAPACITY` for at most
-//!   `CACHE_TTL`, and data keys are wiped when they leave. Concurrent readers of the same ask the HSM once.
-//! - When the HSM is away nothing is written unwrapped: wrapping fails.
+//! - A value wrapped by one of these methods cannot be unwrapped as the output of another.
+//! - One data key is used for at most `MAX_VALUES_PER_DEK` values and for at most `DEK_LIFETIME`, so the HSM's speed limits batches, not writes. Each value has its own key, derived from the data key.
+//! - The HSM's decryptions are cached under a digest of everything that it authenticated: at most `CACHE_CAPACITY` entries, each for at most `CACHE_TTL`. Data keys are wiped on eviction. Concurrent readers of one entry share one HSM call.
+//! - While the HSM is unavailable, wrapping fails. Nothing is written unwrapped.
 
 use std::{
     sync::{Arc, Mutex as StdMutex, PoisonError, Weak},
@@ -34,18 +29,18 @@ use crate::{
     slots,
 };
 
-/// Values encrypted under one data key.
+/// Maximum number of values encrypted under one data key.
 const MAX_VALUES_PER_DEK: u32 = 1024;
 /// How long one data key is used for writing.
 const DEK_LIFETIME: Duration = Duration::from_secs(1);
-/// Unwrapped data keys held for reading, and as many values that the HSM itself has opened.
+/// Maximum number of entries in each cache: unwrapped data keys, and values that the HSM decrypted itself.
 const CACHE_CAPACITY: u64 = 1024;
-/// How long each is held.
+/// How long an entry stays cached.
 const CACHE_TTL: Duration = Duration::from_secs(60);
-/// How often expired ones are wiped even if nobody reads.
+/// How often expired data keys are wiped, even without reads.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Wraps and unwraps; see the module's description. Share it behind an `Arc`.
+/// Wraps and unwraps stored values; see the module documentation. Share it behind an `Arc`.
 pub struct SealWrapper {
     hsm: Hsm,
     /// The data key that writes use now.
@@ -56,7 +51,7 @@ pub struct SealWrapper {
     value_cache: SharedUnwrapCache<Bytes>,
 }
 
-/// What the HSM has opened, by a digest of all that it was asked.
+/// The results of HSM decryptions, by a digest of their whole input.
 type SharedUnwrapCache<T> = Arc<UnwrapCache<T>>;
 
 type UnwrapCache<T> = Cache<[u8; 32], Arc<UnwrapCacheEntry<T>>>;
@@ -64,7 +59,7 @@ type UnwrapCache<T> = Cache<[u8; 32], Arc<UnwrapCacheEntry<T>>>;
 #[derive(Default)]
 struct CurrentDek {
     key: Option<WriteDek>,
-    /// The last failure to make one, for those who were waiting when it happened.
+    /// The last failure to create a data key, which is also returned to the callers that were waiting at the time.
     last_failure: Option<(Instant, HsmError)>,
 }
 
@@ -89,7 +84,7 @@ impl std::fmt::Debug for SealWrapper {
 }
 
 impl SealWrapper {
-    /// A wrapper on `hsm`, which must have its keys opened before the first use.
+    /// Creates a wrapper on `hsm`, whose keys must be opened before the first use.
     #[must_use]
     pub fn new(hsm: Hsm) -> Self {
         let dek_cache = new_cache();
@@ -107,7 +102,7 @@ impl SealWrapper {
     /// Wraps `barrier_ciphertext`, bound to `path`.
     ///
     /// # Errors
-    /// As any HSM call, when a new data key is needed and cannot be had.
+    /// As any HSM call, when a new data key is needed and cannot be wrapped.
     pub async fn wrap(&self, path: &str, barrier_ciphertext: &[u8]) -> Result<Vec<u8>, HsmError> {
         let (dek, prefix) = self.write_key().await?;
         dek.encrypt(&prefix, DataKeyPurpose::SealWrap, path, barrier_ciphertext)
@@ -116,7 +111,7 @@ impl SealWrapper {
             })
     }
 
-    /// Gives back the barrier ciphertext of an envelope made for the same `path`.
+    /// Returns the barrier ciphertext in an envelope that was wrapped for the same `path`.
     ///
     /// # Errors
     /// `Rejected` when the envelope is damaged or was moved; `KeyUnknown`; or as any HSM call when its data key is not
@@ -129,13 +124,13 @@ impl SealWrapper {
         let mut value = dek
             .decrypt(&parsed, DataKeyPurpose::SealWrap, path)
             .ok_or(HsmError::Rejected)?;
-        // What is inside is ciphertext: it need not be wiped.
+        // The content is barrier ciphertext, so it need not be wiped.
         Ok(std::mem::take(&mut *value).into())
     }
 
-    /// Has the HSM encrypt short `barrier_ciphertext` itself, bound to `path`.
+    /// Encrypts a short `barrier_ciphertext` directly in the HSM, bound to `path`.
     ///
-    /// With RSA-OAEP, which takes no more than a key, it is a data key of the value's own that goes through the HSM.
+    /// RSA-OAEP can encrypt only a key, so with it the HSM wraps a data key that is used for this value alone.
     ///
     /// # Errors
     /// As any HSM call.
@@ -147,26 +142,26 @@ impl SealWrapper {
         self.hsm.wrap_core_by_any(path, barrier_ciphertext).await
     }
 
-    /// Gives back the barrier ciphertext of what [`SealWrapper::hsm_seal`] made for the same `path`.
+    /// Returns the barrier ciphertext in the output of [`SealWrapper::hsm_seal`] for the same `path`.
     ///
     /// # Errors
-    /// `Rejected` when it is damaged, was moved, or was made in another way; `KeyUnknown`; or as any HSM call.
+    /// `Rejected` when the value is damaged, was moved, or was wrapped by another method; `KeyUnknown`; or as any HSM call.
     pub async fn hsm_open(&self, path: &str, sealed: &[u8]) -> Result<Bytes, HsmError> {
         let cache_key = Sha256::new()
             .chain_update(Sha256::digest(path))
             .chain_update(sealed);
         let fetch = async || {
             let decrypted = self.hsm.unwrap_core(path, sealed).await?;
-            // What is inside is ciphertext: it need not be wiped.
+            // The content is barrier ciphertext, so it need not be wiped.
             Ok(Bytes::copy_from_slice(&decrypted))
         };
         get_or_fetch(&self.value_cache, cache_key.finalize().into(), fetch).await
     }
 
-    /// Has the HSM itself encrypt `barrier_ciphertext` of any length, bound to `path`.
+    /// Encrypts `barrier_ciphertext` of any length directly in the HSM, bound to `path`.
     ///
     /// # Errors
-    /// `Misconfigured` with the reason if the seals cannot; `Overloaded`; or as any HSM call.
+    /// `Misconfigured` with the reason if the seals do not support direct seal wrap; `Overloaded`; or as any HSM call.
     pub async fn wrap_direct(
         &self,
         path: &str,
@@ -175,15 +170,15 @@ impl SealWrapper {
         self.hsm.wrap_direct(path, barrier_ciphertext).await
     }
 
-    /// Has the HSM decrypt what [`SealWrapper::wrap_direct`] returned for the same `path`.
+    /// Decrypts the output of [`SealWrapper::wrap_direct`] for the same `path`, in the HSM.
     ///
     /// # Errors
-    /// `Rejected` when it is damaged, was moved, or was made in another way; `KeyUnknown`; or as any HSM call.
+    /// `Rejected` when the value is damaged, was moved, or was wrapped by another method; `KeyUnknown`; or as any HSM call.
     pub async fn unwrap_direct(&self, path: &str, stored: &[u8]) -> Result<Bytes, HsmError> {
         self.hsm.unwrap_direct(path, stored).await.map(Bytes::from)
     }
 
-    /// See [`Hsm::direct_refusal`].
+    /// Returns why direct seal wrap cannot be enabled, or `None` if it can; see [`Hsm::direct_unsupported_reason`].
     #[must_use]
     pub fn direct_refusal(&self) -> Option<String> {
         self.hsm.direct_unsupported_reason()
@@ -195,7 +190,7 @@ impl SealWrapper {
         self.hsm.lacks_key_for(stored)
     }
 
-    /// Forgets and wipes every data key; for sealing and for a change of keys.
+    /// Wipes every data key and clears the caches. Used when the node is sealed and when its keys change.
     pub async fn clear(&self) {
         *self.current.lock().await = CurrentDek::default();
         self.dek_cache.invalidate_all();
@@ -203,13 +198,14 @@ impl SealWrapper {
         self.value_cache.invalidate_all();
     }
 
-    /// The data key for the next value; makes a new one when the old one has served its time.
+    /// Returns the data key and envelope prefix for the next value. Generates a new key when the current one has reached its age or use limit.
     async fn write_key(&self) -> Result<(Arc<DataKey>, Arc<[u8]>), HsmError> {
         let arrived = Instant::now();
         let mut current = self.current.lock().await;
         if let Some(error) = failure_since(current.last_failure.as_ref(), arrived) {
             return Err(error);
         }
+
         let is_usable = |key: &&mut WriteDek| {
             key.use_count < MAX_VALUES_PER_DEK && key.created.elapsed() < DEK_LIFETIME
         };
@@ -217,6 +213,7 @@ impl SealWrapper {
             key.use_count += 1;
             return Ok((Arc::clone(&key.dek), Arc::clone(&key.prefix)));
         }
+
         current.key = None;
         let dek = Arc::new(DataKey::generate()?);
         let prefix: Arc<[u8]> = match self.hsm.wrap_dek(Arc::clone(&dek)).await {
@@ -226,7 +223,8 @@ impl SealWrapper {
                 return Err(error);
             }
         };
-        // Whoever wrote is likely to read.
+
+        // Cache the key, because a value that was just written is likely to be read.
         let entry = UnwrapCacheEntry {
             value: OnceCell::new_with(Some(Arc::clone(&dek))),
             last_failure: StdMutex::default(),
@@ -243,20 +241,20 @@ impl SealWrapper {
     }
 }
 
-/// Whether `stored` was wrapped while one of its key's seals was away, which therefore cannot open it.
+/// Whether `stored` was wrapped while one of its key's seals was unavailable, so that this seal cannot decrypt it.
 #[must_use]
 pub fn is_partial(stored: &[u8]) -> bool {
     slots::parse(stored)
         .is_some_and(|slots| slots.seals.iter().any(|seal_slot| seal_slot.is_empty()))
 }
 
-/// Whether `stored` has the form of [`SealWrapper::wrap_direct`].
+/// Whether `stored` has the format of [`SealWrapper::wrap_direct`].
 #[must_use]
 pub fn is_direct(stored: &[u8]) -> bool {
     slots::parse(stored).is_some_and(|slots| slots.is_direct)
 }
 
-/// What a data key has encrypted; looks only at the form.
+/// Returns the part of `stored` that a data key encrypted. Checks only the format.
 fn parse_body(stored: &[u8]) -> Option<EnvelopeBody<'_>> {
     match envelope::parse(stored) {
         Some(SealBlob::Enveloped(enveloped)) => Some(enveloped.body),
@@ -272,7 +270,7 @@ fn new_cache<T: Clone + Send + Sync + 'static>() -> SharedUnwrapCache<T> {
     Arc::new(cache.build())
 }
 
-/// What is cached under `id`, or what `ask` gives.
+/// Returns the value cached under `id`, calling `fetch` if there is none.
 async fn get_or_fetch<T: Clone + Send + Sync + 'static>(
     cache: &SharedUnwrapCache<T>,
     id: [u8; 32],
@@ -281,7 +279,7 @@ async fn get_or_fetch<T: Clone + Send + Sync + 'static>(
     let entry = cache.get_with(id, Arc::default);
     let result = entry.get_or_fetch(fetch).await;
     if result.is_err() {
-        // Nothing was learned, so nothing is kept.
+        // Failures are not cached.
         cache.invalidate(&id);
     }
     result
@@ -297,7 +295,7 @@ impl<T> Default for UnwrapCacheEntry<T> {
 }
 
 impl<T: Clone> UnwrapCacheEntry<T> {
-    /// The answer; of several callers one asks the HSM, and a failure is everybody's who was waiting.
+    /// Returns the value. Only one of several concurrent callers calls the HSM, and all callers that were waiting share a failure.
     async fn get_or_fetch(
         &self,
         fetch: impl AsyncFnOnce() -> Result<T, HsmError>,
@@ -329,7 +327,7 @@ impl<T: Clone> UnwrapCacheEntry<T> {
     }
 }
 
-/// The failure that happened while one was waiting.
+/// Returns the last failure if it happened after the caller `arrived`, that is, while it was waiting.
 fn failure_since(last_failure: Option<&(Instant, HsmError)>, arrived: Instant) -> Option<HsmError> {
     last_failure
         .filter(|(failed_at, _)| *failed_at >= arrived)

@@ -1,13 +1,12 @@
-//! The software layer: AES-256-GCM values bound to their path, names encrypted deterministically.
+//! The barrier, the software encryption layer: values are encrypted with AES-256-GCM and bound to their path, and names are encrypted deterministically.
 //!
 //! In: logical paths and plaintext. Out: stored keys and stored values. No I/O, never blocks.
 //!
 //! Invariants
 //! - Stored value: `term u32 BE | version u8 = 1 | nonce 12 | ciphertext | tag 16` (input + 33 bytes); associated data is
 //!   the first five bytes and the logical path. The first byte is 0, so no value looks like a seal-wrap envelope.
-//! - A nonce is random, and never repeats for another value even if the random generator does (`nonce`; in the `fips` build the
-//!   module generates it); one key encrypts at most [`MAX_ENCRYPTIONS`] values in the whole cluster, then
-//!   [`BarrierError::Exhausted`]. Who calls knows the cluster's count and hands it in. Source: NIST SP 800-38D §8.3.
+//! - Nonces are random, and do not repeat for different values even if the random generator repeats (see `nonce`; in the `fips` build the FIPS module generates them).
+//! - One key encrypts at most [`MAX_ENCRYPTIONS`] values across the cluster; after that, encryption fails with [`BarrierError::Exhausted`]. The caller supplies the cluster's write count. Source: NIST SP 800-38D §8.3.
 //! - Stored keys: see `names`.
 
 mod names;
@@ -31,49 +30,49 @@ pub(crate) const VERSION: u8 = 1;
 pub(crate) const NONCE_LEN: usize = 12;
 const TAG_LEN: usize = 16;
 const HEADER_LEN: usize = 5;
-/// Values one key may encrypt with random 96-bit nonces.
+/// Maximum number of values that one key may encrypt with random 96-bit nonces.
 pub const MAX_ENCRYPTIONS: u64 = 1 << 32;
 
-/// Why the barrier did not give a key or a value.
+/// Why a barrier operation on a path or a value failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BarrierError {
     /// The path cannot be stored (empty segment, too long, control characters).
     #[error("the path is not valid: {0}")]
     Path(&'static str),
-    /// The bytes do not authenticate under their key and path, or are no barrier value at all.
+    /// The bytes do not authenticate under their key and path, or are not a barrier value.
     #[error("a stored value is damaged or was moved from another path")]
     Damaged,
     /// The value names a key term that the keyring does not hold.
     #[error("the keyring has no key for term {0}")]
     UnknownTerm(u32),
-    /// The active key has encrypted as many values as it may; rotate it.
+    /// The active key has reached [`MAX_ENCRYPTIONS`] and must be rotated.
     #[error("the active barrier key has reached its encryption limit and must be rotated")]
     Exhausted,
-    /// The cipher refused to encrypt; nothing stored is at fault.
+    /// The cipher failed to encrypt. This does not indicate damaged stored data.
     #[error("encrypting a value failed")]
     EncryptionFailed,
 }
 
-/// Facts about the active barrier key.
+/// Metadata of the active barrier key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ActiveBarrierKey {
-    /// Its term.
+    /// The key term.
     pub term: u32,
-    /// When it was installed, milliseconds since the Unix epoch.
+    /// When the key was installed, in milliseconds since the Unix epoch.
     pub install_time_ms: u64,
-    /// The cluster's count of writes when it was installed.
+    /// The cluster's write count when the key was installed.
     pub puts_at_install: u64,
 }
 
 impl ActiveBarrierKey {
-    /// Values it has encrypted by the time that the cluster's count of writes is `puts`.
+    /// Returns how many values the key has encrypted, given the cluster's current write count `puts`.
     #[must_use]
     pub fn encryptions(&self, puts: u64) -> u64 {
         puts.saturating_sub(self.puts_at_install)
     }
 }
 
-/// See the module's description. Cheap to share behind an `Arc`; all methods take `&self`.
+/// Encrypts and decrypts stored keys and values. Cheap to share behind an `Arc`; all methods take `&self`.
 pub struct Barrier {
     inner: RwLock<Arc<BarrierState>>,
 }
@@ -85,7 +84,7 @@ struct BarrierState {
     active: ActiveBarrierKey,
     names: NameCipher,
     hmac_key: Zeroizing<[u8; 32]>,
-    /// Keyed states by purpose: there are a handful of purposes, and a token is looked up with every request.
+    /// Keyed HMAC states by purpose. They are cached because every request looks up a token; there are only a few purposes.
     hmac_cache: RwLock<Vec<(&'static str, HmacSha256)>>,
 }
 
@@ -96,7 +95,7 @@ struct TermCipher {
 }
 
 impl Barrier {
-    /// A barrier that encrypts under `keyring`'s active term and reads under all of them.
+    /// Creates a barrier that encrypts with the active term of `keyring` and decrypts with any of its terms.
     #[must_use]
     pub fn new(keyring: Keyring) -> Self {
         Self {
@@ -104,21 +103,21 @@ impl Barrier {
         }
     }
 
-    /// Takes over another keyring, e.g. after a rotation. Values in flight finish under the old one.
+    /// Replaces the keyring, for example after a rotation. Operations in flight finish with the old one.
     pub fn replace_keyring(&self, keyring: Keyring) {
         let state = Arc::new(BarrierState::new(&keyring));
         *self.inner.write().unwrap_or_else(PoisonError::into_inner) = state;
     }
 
-    /// The stored key of `path`, e.g. `logical/<mount>/app/db`; see `names`.
+    /// Returns the stored key of `path`, such as `logical/<mount>/app/db`. See `names` for the format.
     ///
     /// # Errors
-    /// `Path` when the path breaks the rules in `check_path`.
+    /// `Path` when `validate_path` rejects the path.
     pub fn key(&self, path: &str) -> Result<Vec<u8>, BarrierError> {
         self.inner().names.key(path)
     }
 
-    /// The prefix shared by the stored keys of everything strictly below `folder` (`""`: all encrypted names).
+    /// Returns the prefix shared by the stored keys of everything strictly below `folder`. For `""`, that is the prefix of all encrypted names.
     ///
     /// # Errors
     /// As [`Barrier::key`].
@@ -126,7 +125,7 @@ impl Barrier {
         self.inner().names.prefix(folder)
     }
 
-    /// Decodes the child of `folder` that `stored_key` is, or lies under.
+    /// Decodes the direct child of `folder` that is, or contains, `stored_key`.
     ///
     /// # Errors
     /// `Damaged` when the key does not lie below `folder` or its name does not authenticate.
@@ -134,7 +133,7 @@ impl Barrier {
         self.inner().names.child(folder, stored_key)
     }
 
-    /// The path that `stored_key` is the name of; `None` for a plain core name.
+    /// Decrypts `stored_key` to its logical path. Returns `None` for the plaintext name of a core parameter.
     ///
     /// # Errors
     /// `Damaged` when a segment does not authenticate.
@@ -156,9 +155,9 @@ impl Barrier {
         }
     }
 
-    /// Encrypts `plaintext` for storage at `path` under the active term. Output: see the module's description.
+    /// Encrypts `plaintext` for storage at `path` under the active term. The module documentation describes the output format.
     ///
-    /// `puts` is the cluster's count of writes so far, which only grows and outlives this process.
+    /// `puts` is the cluster's write count, which is monotonic and survives restarts.
     ///
     /// # Errors
     /// `Exhausted` at [`MAX_ENCRYPTIONS`] under one key; `Path` when the path is not valid; `EncryptionFailed`.
@@ -183,7 +182,7 @@ impl Barrier {
             .ok_or(BarrierError::EncryptionFailed)
     }
 
-    /// Decrypts what [`Barrier::encrypt`] gave for the same `path`.
+    /// Decrypts the output of [`Barrier::encrypt`] for the same `path`.
     ///
     /// # Errors
     /// `Damaged` for anything that does not authenticate; `UnknownTerm` when the keyring lacks the key.
@@ -199,19 +198,19 @@ impl Barrier {
             .ok_or(BarrierError::Damaged)
     }
 
-    /// HMAC-SHA256 of `data` under a key that the keyring keeps for `purpose` alone.
+    /// Computes HMAC-SHA256 of `data` with a key derived for `purpose` from the keyring's HMAC key.
     #[must_use]
     pub fn hmac(&self, purpose: &'static str, data: &[u8]) -> [u8; 32] {
         crate::hmac_length_prefixed(self.inner().hmac_for(purpose), &[data])
     }
 
-    /// Every term that it reads, ascending; the last one is active.
+    /// Returns all key terms that the barrier can decrypt, in ascending order. The last one is active.
     #[must_use]
     pub fn terms(&self) -> Vec<KeyTerm> {
         self.inner().terms.clone()
     }
 
-    /// Facts about the active key.
+    /// Returns the metadata of the active key.
     #[must_use]
     pub fn active_key(&self) -> ActiveBarrierKey {
         self.inner().active
@@ -265,11 +264,13 @@ impl BarrierState {
             return keyed.clone();
         }
         drop(cache);
+
         let key = Zeroizing::new(crate::hmac_sha256(
             self.hmac_key.as_slice(),
             &[b"strongroom-hmac/1", purpose.as_bytes()],
         ));
         let keyed = HmacSha256::new(key.as_slice());
+
         let mut cache = self
             .hmac_cache
             .write()
@@ -289,13 +290,13 @@ impl BarrierState {
     }
 }
 
-/// The term whose key a stored value says that it was encrypted by; `None`: it is no barrier value.
+/// Returns the key term in the header of a stored value, or `None` if it is not a barrier value.
 #[must_use]
 pub fn term_of(stored: &[u8]) -> Option<u32> {
     parse(stored).map(|parts| parts.term)
 }
 
-/// A stored value taken apart; nothing is verified yet.
+/// The fields of a stored value, parsed but not yet authenticated.
 pub(crate) struct BarrierValueParts<'a> {
     pub(crate) term: u32,
     pub(crate) header: &'a [u8],
@@ -304,7 +305,7 @@ pub(crate) struct BarrierValueParts<'a> {
     pub(crate) tag: &'a [u8; TAG_LEN],
 }
 
-/// Takes `stored` apart; `None` when it is no barrier value of a known version.
+/// Parses `stored`. Returns `None` if it is not a barrier value of a known version.
 pub(crate) fn parse(stored: &[u8]) -> Option<BarrierValueParts<'_>> {
     let (header, rest) = stored.split_at_checked(HEADER_LEN)?;
     let (term, version) = header.split_first_chunk::<4>()?;

@@ -1,11 +1,9 @@
-//! Stored keys: names encrypted segment by segment, so that listing by prefix works and a disk does not tell names.
+//! Stored keys. Paths are encrypted segment by segment, so that listing by prefix works and the disk does not reveal names.
 //!
 //! Invariants
-//! - Encrypted name: byte `0x02`, then for each path segment `len u16 BE | AES-SIV(segment)`, associated data the plain
-//!   path of the parent folder. The length of the *last* segment has its top bit set: a value at `a` and a folder `a/`
-//!   never meet, and a folder's prefix matches exactly what lies strictly below it.
-//! - Plain core name: byte `0x01`, then ASCII. Only what is needed before unseal has one.
-//! - The same path always gives the same stored key under one keyring. Source: RFC 5297 (AES-SIV).
+//! - Encrypted name: byte `0x02`, then for each path segment `len u16 BE | AES-SIV(segment)`, with the plaintext path of the parent folder as associated data. The length of the *last* segment has its top bit set, so a value at `a` and a folder `a/` never collide, and a folder's prefix matches exactly the keys strictly below it.
+//! - Plaintext core name: byte `0x01`, then ASCII. Used only for data that is needed before unsealing.
+//! - Under one keyring, a path always maps to the same stored key. Source: RFC 5297 (AES-SIV).
 
 use std::{
     collections::HashMap,
@@ -24,14 +22,14 @@ pub(crate) const ENCRYPTED_KEY_TAG: u8 = 0x02;
 /// Set in the length of a path's last segment.
 pub(crate) const LEAF_FLAG: u16 = 0x8000;
 
-/// Longest path, bytes. Keeps every segment's length below [`LEAF_FLAG`] and stored keys small.
+/// Keeps every segment's length below [`LEAF_FLAG`], and stored keys small.
 const MAX_PATH_BYTES: usize = 4096;
-/// Folders whose encrypted prefix is remembered; past that all are forgotten and found again one by one.
+/// When the prefix cache reaches this size, it is cleared and refills on demand.
 const MAX_CACHED_FOLDERS: usize = 4096;
-/// Longest encrypted segment.
+/// Maximum length of an encrypted segment, in bytes.
 pub(crate) const MAX_SEGMENT_LEN: u16 = 4096 + 16;
 
-/// The stored key of a core parameter that must be readable before unseal, e.g. `core/seal-config`.
+/// Returns the stored key of a core parameter that must be readable before unsealing, such as `core/seal-config`.
 #[must_use]
 pub fn core_key(name: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + name.len());
@@ -45,13 +43,13 @@ pub fn core_key(name: &str) -> Vec<u8> {
 pub struct DecodedChild {
     /// Plain name of the segment directly under the folder.
     pub name: String,
-    /// Whether the stored key lies deeper, so that the child is a folder.
+    /// Whether the stored key has more segments, which makes the child a folder.
     pub is_folder: bool,
-    /// Sorts after the child and everything below it, and before the next child.
+    /// The position at which a listing continues: it sorts after the child and everything below it, and before the next child.
     pub skip_to: Vec<u8>,
 }
 
-/// Refuses what cannot be stored: empty or too long, leading, trailing or double slashes, `..`, control characters.
+/// Rejects a path that is empty or too long, or has leading, trailing or double slashes, a `..` segment or control characters.
 pub(super) fn validate_path(path: &str) -> Result<(), BarrierError> {
     if path.len() > MAX_PATH_BYTES {
         return Err(BarrierError::Path("longer than 4096 bytes"));
@@ -73,8 +71,7 @@ pub(super) fn validate_path(path: &str) -> Result<(), BarrierError> {
 /// Encrypts and decrypts names. The key is wiped on drop.
 pub(super) struct NameCipher {
     key: Zeroizing<[u8; 64]>,
-    /// Encrypted prefixes by folder: a segment costs three passes of AES and two key schedules, and nearly every name
-    /// lies in a folder that was asked for a moment ago.
+    /// Encrypted prefixes by folder. Encrypting a segment costs three AES passes and two key schedules, and nearly every name is in a recently used folder.
     prefix_cache: RwLock<HashMap<Box<str>, Arc<[u8]>>>,
 }
 
@@ -108,6 +105,7 @@ impl NameCipher {
         let below = stored_key
             .strip_prefix(prefix.as_slice())
             .ok_or(BarrierError::Damaged)?;
+
         let (len, rest) = below
             .split_first_chunk::<2>()
             .ok_or(BarrierError::Damaged)?;
@@ -117,14 +115,16 @@ impl NameCipher {
             .get(..usize::from(length_field & !LEAF_FLAG))
             .ok_or(BarrierError::Damaged)?;
         if is_folder == (segment.len() == rest.len()) {
-            // A last segment must end the key, and only a last one may.
+            // The leaf flag must be set on the segment that ends the key, and on no other.
             return Err(BarrierError::Damaged);
         }
+
         let plaintext = self
             .siv()
             .decrypt([folder.as_bytes()], segment)
             .map_err(|_| BarrierError::Damaged)?;
         let name = String::from_utf8(plaintext).map_err(|_| BarrierError::Damaged)?;
+
         prefix.extend_from_slice(len);
         prefix.extend_from_slice(segment);
         if is_folder {
@@ -138,7 +138,7 @@ impl NameCipher {
         })
     }
 
-    /// `path` is checked; `last` goes into the length field of the last segment.
+    /// `path` must be validated. `last_segment_flag` is ORed into the length field of the last segment.
     fn encode(&self, path: &str, last_segment_flag: u16) -> Result<Vec<u8>, BarrierError> {
         let Some((parent, segment)) = path.rsplit_once('/') else {
             return self.append_segment(&[ENCRYPTED_KEY_TAG], "", path, last_segment_flag);
@@ -147,7 +147,7 @@ impl NameCipher {
         self.append_segment(&folder, parent, segment, last_segment_flag)
     }
 
-    /// The encrypted prefix of a checked folder.
+    /// Returns the encrypted prefix of `folder`, which must be validated.
     fn folder_prefix(&self, folder: &str) -> Result<Arc<[u8]>, BarrierError> {
         let cache = self
             .prefix_cache
@@ -157,6 +157,7 @@ impl NameCipher {
             return Ok(Arc::clone(prefix));
         }
         drop(cache);
+
         let mut prefix = vec![ENCRYPTED_KEY_TAG];
         let mut parent = "";
         let mut start = 0;
@@ -167,6 +168,7 @@ impl NameCipher {
             start = end + 1;
         }
         let prefix: Arc<[u8]> = prefix.into();
+
         let mut cache = self
             .prefix_cache
             .write()
@@ -178,7 +180,7 @@ impl NameCipher {
         Ok(prefix)
     }
 
-    /// `prefix` (that of folder `parent`) and the encrypted `segment` behind it.
+    /// Returns `prefix`, the encrypted prefix of the folder `parent`, followed by the encrypted `segment`.
     fn append_segment(
         &self,
         prefix: &[u8],

@@ -1,4 +1,4 @@
-//! Which names in a cloud's key service may be the same key. In doubt they are.
+//! Decides whether two names in a cloud key service may refer to the same key. When in doubt, they count as the same.
 //!
 //! | Service | A stanza names | A record names |
 //! |---|---|---|
@@ -8,7 +8,7 @@
 
 use crate::config::{KeyProtectorKind, SealKey};
 
-/// The service that `part` was created with, also if it is an intent, or is kept by another seal key since.
+/// Returns the cloud service that `part` was created with, even if it is an intent or has since been wrapped by another seal key.
 pub(super) fn service_of_part(part: &SealKey) -> Option<KeyProtectorKind> {
     if let Some(kind) = part
         .protector_kind()
@@ -30,12 +30,12 @@ pub(super) fn service_of_part(part: &SealKey) -> Option<KeyProtectorKind> {
     }
 }
 
-/// For two names on record.
+/// Whether two recorded names may refer to the same key.
 pub(super) fn is_same_key(cloud: KeyProtectorKind, left: &str, right: &str) -> bool {
     if cloud == KeyProtectorKind::GcpCkms {
-        let ((left_project, left), (right_project, right)) =
-            (split_project(left), split_project(right));
-        // A project has an ID and a number.
+        let (left_project, left) = split_project(left);
+        let (right_project, right) = split_project(right);
+        // A project can be named by its ID or by its number, and the two cannot be compared.
         let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
         return left == right
             && (left_project == right_project

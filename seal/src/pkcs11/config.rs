@@ -1,4 +1,4 @@
-//! What a PKCS#11 connection is configured with: module, token, PIN, keys and helper process.
+//! The configuration of a PKCS#11 connection: module, token, PIN, keys and helper process.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -11,55 +11,58 @@ use crate::{
     secret::SecretString,
 };
 
-/// How to start a helper: a program that calls [`serve`](super::helper::serve), of the same version as this one.
+/// How to start a helper process: a program of the same version as this one that calls [`serve`](super::helper::serve).
 #[derive(Clone, Debug)]
 pub struct HsmHelperConfig {
-    /// Its path.
+    /// Path of the program.
     pub program: PathBuf,
-    /// Its arguments.
+    /// Command-line arguments of the program.
     pub arguments: Vec<String>,
-    /// Bytes of its own in memory beyond which it is replaced.
+    /// Limit on the helper's anonymous resident memory, in bytes. A helper that exceeds it is restarted.
     pub max_memory: u64,
 }
 
-/// What holds for a PIN that a client has given, beside the rules of the PIN guard.
+/// Restrictions on a PIN that an API client supplied for a managed key, in addition to the rules of the PIN guard.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ClientPin {
-    /// No token has accepted it yet.
+    /// Whether no token has accepted the PIN yet.
     pub(crate) is_new: bool,
     pub(super) seals: Vec<SealToken>,
     /// See [`Library::data_dir`](super::managed::Library::data_dir).
     pub(super) data_dir: PathBuf,
 }
 
+/// The token selector and PIN guard of one seal, whose token must be protected from clients' wrong PINs.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SealToken {
     pub(super) slot: Option<u64>,
     pub(super) label: Option<String>,
     pub(super) serial: Option<String>,
-    /// Whether the client's PIN is the seal's.
+    /// Whether the client's PIN equals the seal's PIN.
     pub(super) has_pin: bool,
     pub(crate) guard: PathBuf,
     pub(crate) ignores_flags: bool,
 }
 
 impl ClientPin {
-    /// Whether it is known to be wrong without asking the token.
+    /// Whether the PIN is known to be wrong without trying it, because the token belongs to a seal with a different PIN.
     pub(crate) fn is_wrong_for(&self, slot: Slot, info: &TokenInfo) -> bool {
         self.seals
             .iter()
             .any(|seal| !seal.has_pin && seal.matches(slot, info))
     }
 
-    /// The seal that has this token and this PIN, if the token is going to be asked.
+    /// Returns the seal that uses this token and this PIN, or `None` if the PIN will not be sent to the token.
     pub(crate) fn seal_for_token(&self, slot: Slot, info: &TokenInfo) -> Option<&SealToken> {
-        let matching = self.seals.iter().find(|seal| seal.matches(slot, info));
-        matching.filter(|_| !self.is_wrong_for(slot, info))
+        if self.is_wrong_for(slot, info) {
+            return None;
+        }
+        self.seals.iter().find(|seal| seal.matches(slot, info))
     }
 }
 
 impl SealToken {
-    /// The module is not compared: a proxy shows the same token.
+    /// Whether this seal selects the token. The module path is not compared, because a proxy module can expose the same token.
     fn matches(&self, slot: Slot, info: &TokenInfo) -> bool {
         match (&self.serial, &self.label) {
             (Some(serial), _) => serial == trim_padding(info.serial_number()),
@@ -69,7 +72,7 @@ impl SealToken {
     }
 }
 
-/// More worker threads than this make no HSM faster.
+/// No HSM gets faster with more worker threads than this.
 const MAX_THREADS: usize = 64;
 
 /// Where the HSM is and how to use it.
@@ -77,48 +80,48 @@ const MAX_THREADS: usize = 64;
 pub struct HsmConfig {
     /// Path of the PKCS#11 module; must contain a `/`.
     pub lib: PathBuf,
-    /// A text for C_Initialize, which NSS needs.
+    /// A parameter string for C_Initialize, which NSS needs.
     pub module_parameters: Option<String>,
-    /// Slot number. Numbers move with some modules: prefer the label.
+    /// Slot number. Some modules renumber their slots, so prefer the label.
     pub slot: Option<u64>,
     /// Label of the token.
     pub token_label: Option<String>,
-    /// What else the token must say of itself.
+    /// Further properties that the token must report.
     pub token_filter: TokenFilter,
     /// The user PIN.
     #[serde(skip)]
     pub pin: SecretString,
     /// `CKA_LABEL` of the key.
     pub key_label: String,
-    /// `CKA_ID` of the key, to tell keys of one label apart.
+    /// `CKA_ID` of the key, to distinguish keys with the same label.
     pub key_id: Option<Vec<u8>>,
-    /// `CKA_LABEL` of the HMAC key that CBC needs and OAEP is better with; `None`: the key's label and `-hmac`.
+    /// `CKA_LABEL` of the HMAC key, which is required for CBC and recommended for OAEP. Defaults to the key's label followed by `-hmac`.
     pub hmac_key_label: Option<String>,
     /// `CKA_ID` of the HMAC key.
     pub hmac_key_id: Option<Vec<u8>>,
-    /// How to encrypt; `None`: by what the key and the token can do.
+    /// The encryption mechanism. `None` selects one that the key and the token support.
     pub mechanism: Option<Mechanism>,
-    /// Hash of OAEP.
+    /// The OAEP hash.
     pub rsa_oaep_hash: OaepHash,
-    /// Whether RSA encrypts here, by the public key; `None`: if the HSM does not.
+    /// Whether RSA encryption runs in software, with the public key. With `None`, it does only if the HSM cannot encrypt.
     pub rsa_encrypt_local: Option<bool>,
-    /// Whether initialization may make the key.
+    /// Whether Strongroom may generate the key.
     pub generate_key: bool,
-    /// Use read/write sessions throughout; for modules that demand it.
+    /// Use only read/write sessions, for modules that require them.
     pub force_rw_session: bool,
-    /// Worker threads, that is, calls at a time. A thread makes about 1 / (3 round trips) calls per second.
+    /// Number of worker threads, and thus of concurrent calls. A thread makes about 1 / (3 round trips) calls per second.
     pub max_parallel: usize,
-    /// How long a caller waits.
+    /// How long a caller waits for one call.
     pub call_deadline: Duration,
-    /// The file that remembers logins and refused PINs; its directory must exist and be writable.
+    /// The file that records logins and rejected PINs. Its directory must exist and be writable.
     pub pin_guard: PathBuf,
-    /// Log in whatever the token says about wrong PINs.
+    /// Log in even if the token's flags report wrong PINs.
     pub ignore_pin_flags: bool,
-    /// For [managed keys](super::managed); `None`: the PIN is the operator's.
+    /// Set for [managed keys](super::managed). `None` means that the operator configured the PIN.
     pub client_pin: Option<ClientPin>,
-    /// Whether its random numbers go into [`crate::entropy`]; it does not count as connected before they have.
+    /// Whether the HSM seeds [`crate::entropy`]. If so, it does not count as connected until it has supplied a seed.
     pub gives_entropy: bool,
-    /// The process that loads the module; `None`: this one.
+    /// The helper process that loads the module. `None` loads it in this process.
     #[serde(skip)]
     pub helper: Option<HsmHelperConfig>,
 }
@@ -135,7 +138,7 @@ impl HsmConfig {
 
     pub(crate) fn validate(&self) -> Result<(), HsmError> {
         if self.pin.expose().is_empty() {
-            // Some tokens count an empty PIN as a try.
+            // Some tokens count an empty PIN as a failed attempt.
             return Err(misconfigured("the PIN is empty"));
         }
         if self.key_label.is_empty() {
@@ -151,18 +154,18 @@ impl HsmConfig {
     }
 }
 
-/// What a token must say of itself beside its label; `None`: anything.
+/// Properties that a token must report in addition to its label. A `None` field matches anything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenFilter {
-    /// Its serial number.
+    /// The token's serial number.
     pub serial: Option<String>,
-    /// Who has made it.
+    /// The token's manufacturer.
     pub manufacturer: Option<String>,
-    /// Its model.
+    /// The token's model.
     pub model: Option<String>,
 }
 
-/// The wrapper trims spaces but not NULs.
+/// Removes the padding of a PKCS#11 text field. cryptoki trims spaces but not NULs.
 pub(crate) fn trim_padding(text: &str) -> &str {
     text.trim_end_matches(['\0', ' '])
 }

@@ -1,7 +1,6 @@
-//! Admission of direct seal wrap's calls to a module.
+//! Limits the calls that direct seal wrap makes to a module.
 //!
-//! Invariant: at most two such calls for each session are queued or running. That keeps the sessions busy, and any other call, such as one
-//! for a data key or a root token, waits behind no more than these.
+//! Invariant: at most two such calls per session are queued or running. That keeps the sessions busy, and bounds how long any other call, such as one for a data key or a root token, waits behind them.
 
 use std::time::Duration;
 
@@ -26,12 +25,12 @@ impl DirectWrapLimiter {
         }
     }
 
-    /// Calls that are admitted at a time.
+    /// The number of calls that may be queued or running at once.
     pub(crate) fn max_in_flight(&self) -> usize {
         self.max_in_flight
     }
 
-    /// Waits for a lane, in order of arrival.
+    /// Waits for a permit, in order of arrival. Fails with `Overloaded` after the call deadline.
     pub(crate) async fn acquire(&self) -> Result<SemaphorePermit<'_>, HsmError> {
         let permit = tokio::time::timeout(self.timeout, self.permits.acquire()).await;
         permit.ok().and_then(Result::ok).ok_or(HsmError::Overloaded)

@@ -1,16 +1,13 @@
-//! Managed keys: keys in an HSM that sign or encrypt for others, on tokens and with PINs that clients of the API name.
+//! Managed keys: HSM keys that sign or encrypt for engines, with tokens and PINs that API clients specify.
 //!
 //! In: a login, a key's label, a digest or a message. Out: public keys, signatures, ciphertexts and plaintexts.
 //!
 //! Invariants
-//! - Every login has a [helper process](super::helper) of its own. PKCS#11 state is a process's, so the seal's context, login and queue
-//!   are never shared, even if module and token are.
-//! - A new PIN is tried in [`ManagedKeyPool::register`] only. After one wrong PIN no new one is tried at that library until an operator
-//!   says so ([`reset_guards`]); PINs that were accepted have guards of their own and go on working.
-//! - A seal's token never gets another PIN than the seal's: a wrong one on its count would keep nodes from unsealing. If the token's PIN was
-//!   changed, the seal's guard counts the one try with the old PIN as its own.
+//! - Every login has its own [helper process](super::helper). PKCS#11 state is per process, so the seal's context, login and queue are never shared, even if the module and the token are.
+//! - A new PIN is tried only in [`ManagedKeyPool::register`]. After one wrong PIN, no new PIN is tried with that library until an operator calls [`reset_guards`]. Accepted PINs have their own guards and keep working.
+//! - A seal's token never receives a PIN other than the seal's, because a counted wrong PIN would keep nodes from unsealing. If the token's PIN was changed, the seal's guard counts the one attempt with the old PIN as its own.
 //! - No label that a seal uses, or will use after a rotation, is looked up or given to a key.
-//! - A signature is given out only if the registered public key verifies it.
+//! - A signature is returned only if the registered public key verifies it.
 
 use std::{
     fs, io,
@@ -41,33 +38,33 @@ use crate::{
     sync::lock,
 };
 
-/// Helper processes at a time; the one that was used longest ago gives way.
+/// Maximum number of helper processes. The least recently used one is evicted.
 const MAX_CONNECTIONS: usize = 16;
-/// A context may never show a key that was made after it began. One of this age is replaced when a key is missing.
+/// A context may never show a key that was created after C_Initialize, so a connection older than this is replaced when a key is missing.
 const STALE_AFTER: Duration = Duration::from_secs(10);
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
-/// Each guard has a folder, because a login locks it.
+/// Each guard has its own directory, because a login locks the directory.
 const GUARD_FILE: &str = "guard";
 const NEW_PINS_GUARD_DIR: &str = "new";
 
 /// A PKCS#11 module that the operator offers for managed keys.
 #[derive(Clone, Debug)]
 pub struct Library {
-    /// What clients call it.
+    /// The name by which clients select the library.
     pub name: String,
     /// Path of the module.
     pub path: PathBuf,
     /// See [`HsmConfig::module_parameters`].
     pub module_parameters: Option<String>,
-    /// Calls at a time for each login.
+    /// Maximum number of concurrent calls for each login.
     pub max_parallel: usize,
-    /// The folder of its PIN guards; made when needed.
+    /// The directory of the library's PIN guards, created on demand.
     pub guards: PathBuf,
-    /// The folder of the seals' PIN guards, where all of a node's logins share the rejected PINs.
+    /// The directory of the seals' PIN guards, which also holds the rejected PINs that all logins of a node share.
     pub data_dir: PathBuf,
 }
 
-/// Which token is meant.
+/// Selects the token that holds a managed key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManagedKeyToken {
     /// [`Library::name`].
@@ -80,14 +77,14 @@ pub struct ManagedKeyToken {
     pub force_rw_session: bool,
 }
 
-/// A node's connections for managed keys; their helper processes end when this is dropped.
+/// A node's connections for managed keys. Their helper processes exit when this is dropped.
 pub struct ManagedKeyPool {
     libraries: Vec<Library>,
     seals: Mutex<Vec<HsmConfig>>,
     helper: HsmHelperConfig,
-    /// The one that was used last is last.
+    /// Ordered from least to most recently used.
     connections: Mutex<Vec<Arc<ManagedKeyConnection>>>,
-    /// One registration at a time, so that two do not both make the key.
+    /// Serializes registrations, so that two of them do not both generate the key.
     registration_lock: tokio::sync::Mutex<()>,
 }
 
@@ -98,8 +95,15 @@ struct ManagedKeyConnection {
     module: IsolatedModule,
 }
 
+/// Whether a client's PIN is being registered, or was accepted by an earlier registration.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PinStatus {
+    New,
+    Registered,
+}
+
 impl ManagedKeyPool {
-    /// Connects to nothing yet. `seals`: all HSM seals of the configuration, which are to be protected.
+    /// Creates a pool without connecting. `seals` are all configured HSM seals, whose tokens and labels the pool protects.
     #[must_use]
     pub fn new(libraries: Vec<Library>, seals: Vec<HsmConfig>, helper: HsmHelperConfig) -> Self {
         Self {
@@ -111,18 +115,16 @@ impl ManagedKeyPool {
         }
     }
 
-    /// Protects `seals` from now on. Ends all logins: their PIN may be a former one of a seal.
+    /// Replaces the protected `seals`. Closes all connections, because they may use a seal's former PIN.
     pub fn reload(&self, seals: Vec<HsmConfig>) {
         *lock(&self.seals) = seals;
         lock(&self.connections).clear();
     }
 
-    /// Tries `pin`, and gives what the key `name` is recognised by; with `generate`, makes one as `wanted` if there is none.
-    /// `cluster`: the seal keys on record.
+    /// Logs in with `pin` and returns the public data that identifies the key `name`. If the key does not exist and `generate` is set, generates one of `key_type`. The labels recorded in `seal_config` are reserved.
     ///
     /// # Errors
-    /// `PinRefused`; `KeyMissing` or `KeyDuplicate`; `Misconfigured` for an unknown library, a label of the seal or a key of a type that
-    /// is not supported; `Unavailable` or `Timeout` when the HSM is away.
+    /// `PinRefused`; `KeyMissing` or `KeyDuplicate`; `Misconfigured` for an unknown library, a label reserved for the seal or an unsupported key type; `Unavailable` or `Timeout` when the HSM is unavailable.
     pub async fn register(
         &self,
         token: &ManagedKeyToken,
@@ -134,8 +136,9 @@ impl ManagedKeyPool {
     ) -> Result<ManagedPublicKey, HsmError> {
         self.check_label(&name.label, seal_config)?;
         let _guard = self.registration_lock.lock().await;
-        // Also when a connection has this PIN: else it could be guessed without limit.
-        let module = self.start_helper(token, pin, true)?;
+
+        // Log in again even if a connection already has this PIN; otherwise it could be guessed without limit.
+        let module = self.start_helper(token, pin, PinStatus::New)?;
         let public_key_json = module
             .run_managed(
                 ManagedKeyOperation::Find {
@@ -148,7 +151,8 @@ impl ManagedKeyPool {
             .await;
         module.shutdown().await;
         let public_key_json = public_key_json?;
-        // They may have a former PIN, or not see the key.
+
+        // Existing connections to the token may have a former PIN, or may not see the key.
         lock(&self.connections).retain(|existing| existing.token != *token);
         serde_json::from_slice(&public_key_json)
             .map_err(|_| unavailable("its helper process did not return a public key"))
@@ -176,7 +180,7 @@ impl ManagedKeyPool {
         Ok(self.run(token, pin, operation, &[]).await?.to_vec())
     }
 
-    /// Encrypts with a registered AES key; `data` is authenticated.
+    /// Encrypts `plaintext` with a registered AES key, and authenticates `associated_data`.
     ///
     /// # Errors
     /// As [`ManagedKeyPool::sign`].
@@ -193,10 +197,10 @@ impl ManagedKeyPool {
         Ok(self.run(token, pin, operation, plaintext).await?.to_vec())
     }
 
-    /// What [`ManagedKeyPool::encrypt`] was given.
+    /// Decrypts the output of [`ManagedKeyPool::encrypt`].
     ///
     /// # Errors
-    /// As there; `Rejected` if `sealed` or `data` is not authentic.
+    /// As [`ManagedKeyPool::encrypt`]; `Rejected` if `sealed` or `associated_data` is not authentic.
     pub async fn decrypt(
         &self,
         token: &ManagedKeyToken,
@@ -235,12 +239,13 @@ impl ManagedKeyPool {
     }
 
     fn check_label(&self, label: &str, seal_config: &SealConfig) -> Result<(), HsmError> {
-        // Some modules cut labels at a NUL, or pad them with spaces.
+        // Some modules truncate labels at a NUL, or pad them with spaces.
         if label.is_empty() || label.trim() != label || label.contains(char::is_control) {
             return Err(misconfigured(
                 "key_label must be set, without control characters or leading or trailing spaces",
             ));
         }
+
         let seals = lock(&self.seals);
         let configured = seals
             .iter()
@@ -249,7 +254,7 @@ impl ManagedKeyPool {
         let reserved_labels = configured.chain(recorded.map(|key| (&key.label, &key.hmac_label)));
         let mut reserved_labels =
             reserved_labels.flat_map(|(key, hmac)| std::iter::once(key).chain(hmac));
-        if reserved_labels.any(|seals| is_reserved_label(label, seals)) {
+        if reserved_labels.any(|seal_label| is_reserved_label(label, seal_label)) {
             return Err(misconfigured(
                 "this key_label is reserved for the seal; choose another",
             ));
@@ -272,7 +277,7 @@ impl ManagedKeyPool {
                 token: token.clone(),
                 pin: pin.into(),
                 started: Instant::now(),
-                module: self.start_helper(token, pin, false)?,
+                module: self.start_helper(token, pin, PinStatus::Registered)?,
             }),
         };
         if connections.len() >= MAX_CONNECTIONS {
@@ -286,8 +291,9 @@ impl ManagedKeyPool {
         &self,
         token: &ManagedKeyToken,
         pin: &str,
-        is_new: bool,
+        pin_status: PinStatus,
     ) -> Result<IsolatedModule, HsmError> {
+        let is_new = pin_status == PinStatus::New;
         let library = self
             .libraries
             .iter()
@@ -298,6 +304,7 @@ impl ManagedKeyPool {
         if pin.is_empty() || (token.slot.is_none() && token.label.is_none()) {
             return Err(misconfigured("pin, and slot or token_label, must be set"));
         }
+
         let folder = library.guards.join(if is_new {
             NEW_PINS_GUARD_DIR.to_owned()
         } else {
@@ -313,6 +320,7 @@ impl ManagedKeyPool {
                 folder.display()
             ))
         })?;
+
         let seals = lock(&self.seals);
         let seals = seals
             .iter()
@@ -325,6 +333,7 @@ impl ManagedKeyPool {
                 ignores_flags: seal.ignore_pin_flags,
             })
             .collect();
+
         let config = HsmConfig {
             lib: library.path.clone(),
             module_parameters: library.module_parameters.clone(),
@@ -341,10 +350,10 @@ impl ManagedKeyPool {
                 seals,
                 data_dir: library.data_dir.clone(),
             }),
-            // These two are handed over by themselves.
+            // The PIN and the helper are passed to `start` separately.
             pin: SecretString::default(),
             helper: None,
-            // The rest is about seal keys, of which it has none.
+            // The remaining fields concern seal keys, which this connection does not use.
             key_label: String::new(),
             key_id: None,
             hmac_key_label: None,
@@ -359,10 +368,10 @@ impl ManagedKeyPool {
     }
 }
 
-/// [`guard::reset`] for all guards of a library; `false`: it has none.
+/// Calls [`guard::reset`] for all guards of `library`. Returns `false` if it has none.
 ///
 /// # Errors
-/// When one cannot be replaced, or a login is in progress.
+/// If a guard file cannot be replaced, or a login is in progress.
 pub fn reset_guards(library: &Library) -> io::Result<bool> {
     if !library.guards.try_exists()? {
         return Ok(false);
@@ -374,7 +383,7 @@ pub fn reset_guards(library: &Library) -> io::Result<bool> {
     Ok(true)
 }
 
-/// A folder's name, whatever characters the label has. If it changes, refused PINs are forgotten.
+/// Returns a directory name that is valid for any token label. Changing this scheme loses the recorded PIN rejections.
 fn guard_dir_name(token: &ManagedKeyToken) -> String {
     match (&token.label, token.slot) {
         (Some(label), _) => hex::encode(Sha256::digest(label)),
@@ -386,7 +395,7 @@ fn is_same_pin(expected: &SecretString, pin: &str) -> bool {
     constant_time_eq(expected.expose().as_bytes(), pin.as_bytes())
 }
 
-/// Whether `label` is `seals`, or one that the seal makes of it: `-2`, `-hmac`, `-2-hmac`.
+/// Whether `label` is `seal_label`, or a label that the seal derives from it: `-2`, `-hmac`, `-2-hmac`.
 #[expect(
     clippy::disallowed_methods,
     reason = "HSM labels are not names of Vault"

@@ -2,17 +2,16 @@
 //!
 //! ```text
 //! callers ──► bounded queue ──► worker threads, one session each ──► PKCS#11 module
-//!                 ▲ refused at once unless health is Ok      ▲ gate: no call inside while C_Finalize runs
-//!             health ◄── connector thread: connect, log in, prove the keys, reconnect with back-off
-//!                    ◄── watcher thread: gives up calls that do not return
+//!                 ▲ rejected at once unless health is Ok     ▲ gate: no call inside while C_Finalize runs
+//!             health ◄── connector thread: connect, log in, prove the keys, reconnect with backoff
+//!                    ◄── watcher thread: abandons calls that do not return
 //! ```
 //!
 //! Invariants
-//! - No PKCS#11 call has a time-out, so none runs on a thread that a caller waits for: every call here has a deadline.
-//! - A refused PIN is tried once, also across restarts, and no login begins that is not on disk ([`login::guard`]).
-//! - The cluster's keys are known by a canary, never by a label alone ([`config`](crate::config)), and are proved again while they are
-//!   used ([`keys::proof`]).
-//! - The HSM being away is no error of the node: calls fail at once, and work again when it is back.
+//! - PKCS#11 calls have no timeout, so none runs on a caller's thread, and every call through this module has a deadline.
+//! - A rejected PIN is tried only once, even across restarts, and every login is recorded on disk before it begins ([`login::guard`]).
+//! - The cluster's keys are identified by a canary, never by a label alone ([`config`](crate::config)), and are proved again while they are in use ([`keys::proof`]).
+//! - An HSM outage is not fatal to the node: calls fail immediately, and succeed again when the HSM recovers.
 
 pub(crate) mod config;
 mod direct_limiter;

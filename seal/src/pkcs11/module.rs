@@ -1,4 +1,4 @@
-//! One supervised PKCS#11 module, in this process ([`Local`]) or in one of its own ([`IsolatedModule`]): callers see no difference.
+//! One supervised PKCS#11 module, with the same interface in this process ([`InProcessModule`]) and in a helper process ([`IsolatedModule`]).
 
 use std::sync::{Arc, Mutex};
 
@@ -23,14 +23,14 @@ use crate::{
     sync::lock,
 };
 
-/// See [`crate::hsm::Hsm`], which says what each method does.
+/// A handle to one module. [`crate::hsm::Hsm`] documents the methods.
 #[derive(Clone)]
 pub(crate) struct Pkcs11Module {
-    /// Without the PIN.
+    /// The configuration, with the PIN removed.
     config: Arc<HsmConfig>,
     host: ModuleHost,
     direct_limiter: Arc<DirectWrapLimiter>,
-    /// `Some`: it shares the connection of another handle, and pins nothing there.
+    /// Set if this handle shares the connection of another handle, and pins no keys in it.
     view: Option<Arc<UnpinnedKeyView>>,
 }
 
@@ -67,7 +67,7 @@ impl Pkcs11Module {
         })
     }
 
-    /// A handle to the same connection that has opened no key.
+    /// Returns a handle to the same connection that has no keys open.
     pub(crate) fn view(&self) -> Self {
         Self {
             view: Some(Arc::default()),
@@ -75,7 +75,7 @@ impl Pkcs11Module {
         }
     }
 
-    /// Has the next [`Pkcs11Module::open`] restart the context.
+    /// Makes the next [`Pkcs11Module::open`] restart the context.
     pub(crate) async fn mark_stale(&self) -> Result<(), HsmError> {
         match &self.host {
             ModuleHost::InProcess(local) => {
@@ -124,7 +124,7 @@ impl Pkcs11Module {
         }
     }
 
-    /// See [`crate::hsm::Hsm::plan_next`]. `returns`: the configured key is wanted even if the cluster has had its label.
+    /// See [`crate::hsm::Hsm::plan_next`]. With `reuses_former_key`, the configured key is selected even if the cluster has used its label before.
     pub(crate) async fn plan_next(
         &self,
         seal_config: &SealConfig,
@@ -134,7 +134,7 @@ impl Pkcs11Module {
         reuses_former_key: bool,
     ) -> Result<Option<SealKey>, HsmError> {
         let config = &self.config;
-        // A cluster that comes from another seal may have been here before.
+        // A cluster that migrates from another seal may have used this one before.
         let had_label = seal_config
             .keys()
             .iter()
@@ -146,22 +146,25 @@ impl Pkcs11Module {
             (true, true) if config.generate_key => SealKeySpec::successor(config, version),
             (true, true) => {
                 return Err(misconfigured(
-                    "this server is not allowed to generate keys in the HSM (generate_key); create one there, and set key_label to it on every node",
+                    "this server is not allowed to generate keys in the HSM (generate_key); create \
+                     one there, and set key_label to it on every node",
                 ));
             }
         };
+
         let mut intent = self.plan(spec).await?;
-        // An earlier rotation that a restore has undone may have generated it. It stays a successor of the configured label.
+        // An earlier rotation that a restore has undone may have generated the key. It still counts as a successor of the configured label.
         if is_requested && is_label_in_use && !intent.cka_id.is_empty() {
             intent.origin = KeyOrigin::Generated;
         }
         if !(is_requested || is_migration) && intent.origin == KeyOrigin::Generated {
-            // Another label in the configuration may be a mistake: nobody has asked for a key to be made.
+            // A changed label in the configuration may be a mistake, and no operator has requested a new key.
             return Err(HsmError::KeyMissing {
                 label: intent.label,
                 hint: ", which key_label names; the cluster keeps its current key".to_owned(),
             });
         }
+
         for key in seal_config.keys().iter().chain([&intent]) {
             provision::check_replaceable(key)?;
         }
@@ -175,7 +178,7 @@ impl Pkcs11Module {
         }
     }
 
-    /// Versions of the keys that were found.
+    /// Returns the versions of the keys that were found.
     pub(crate) fn found_versions(&self) -> Vec<u32> {
         if let Some(view) = &self.view {
             return view.found_versions();
@@ -194,7 +197,7 @@ impl Pkcs11Module {
         }
     }
 
-    /// `again`: also if they are open, because one may be there now that was not.
+    /// Finds, proves and pins the keys of `config`. With `force_search`, searches even if they are already pinned, because a missing key may have appeared.
     pub(crate) async fn open(
         &self,
         config: &SealConfig,
@@ -209,7 +212,7 @@ impl Pkcs11Module {
         }
     }
 
-    /// Has `work` done with one of the cluster's keys.
+    /// Runs `work` with one of the cluster's keys.
     pub(crate) async fn with_key<T, F>(&self, key_use: SealKeyUse, work: F) -> Result<T, HsmError>
     where
         T: Send + 'static,
@@ -227,7 +230,7 @@ impl Pkcs11Module {
         }
     }
 
-    /// Has `work` done with one of the keys of `own`, whatever is pinned.
+    /// Runs `work` with one of the keys of `config`, regardless of which keys are pinned.
     pub(crate) async fn with_unpinned_key<T, F>(
         &self,
         config: SealConfig,
@@ -255,12 +258,18 @@ impl Pkcs11Module {
     }
 }
 
-/// The records that one user of a module works by, and the versions among them that were found.
+/// The keys of one handle that uses a module without pinning them. Empty until it is opened.
 #[derive(Default)]
-pub(crate) struct UnpinnedKeyView(Mutex<Option<(SealConfig, Vec<u32>)>>);
+pub(crate) struct UnpinnedKeyView(Mutex<Option<UnpinnedKeys>>);
+
+struct UnpinnedKeys {
+    config: SealConfig,
+    /// The versions in `config` whose keys were found in the HSM.
+    found_versions: Vec<u32>,
+}
 
 impl UnpinnedKeyView {
-    /// Looks for the keys of `own` by the rules of [`resolve_keys`](super::keys::find::resolve_keys): only the active one must be there.
+    /// Searches for the keys of `config` by the rules of [`resolve_keys`](super::keys::find::resolve_keys): only the active key must exist.
     pub(crate) async fn open(
         &self,
         module: &Pkcs11Module,
@@ -283,19 +292,22 @@ impl UnpinnedKeyView {
                 Err(error) => return Err(error),
             }
         }
-        *lock(&self.0) = Some((config.clone(), versions));
+        *lock(&self.0) = Some(UnpinnedKeys {
+            config: config.clone(),
+            found_versions: versions,
+        });
         Ok(())
     }
 
     pub(crate) fn seal_config(&self) -> Option<SealConfig> {
-        lock(&self.0).as_ref().map(|(config, _)| config.clone())
+        lock(&self.0).as_ref().map(|keys| keys.config.clone())
     }
 
     pub(crate) fn found_versions(&self) -> Vec<u32> {
         let opened = lock(&self.0);
         opened
             .iter()
-            .flat_map(|(_, versions)| versions)
+            .flat_map(|keys| &keys.found_versions)
             .copied()
             .collect()
     }

@@ -20,7 +20,7 @@ impl Aes256Gcm {
         Self(RandomizedNonceKey::new(&AES_256_GCM, key).expect("32 bytes"))
     }
 
-    /// The module generates the nonce: only then is encryption an approved service (FIPS 140-3 IG C.H).
+    /// Ignores `_nonce`: encryption is an approved service only if the FIPS module generates the nonce (FIPS 140-3 IG C.H).
     pub(crate) fn encrypt(
         &self,
         header: &[u8],
@@ -114,7 +114,7 @@ pub(crate) fn rng() -> impl CryptoRng {
     Drbg
 }
 
-/// The module's generator, for libraries that take one of `rand`.
+/// Adapts the FIPS module's generator for libraries that take a `rand` generator.
 struct Drbg;
 
 impl TryRng for Drbg {

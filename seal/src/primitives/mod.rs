@@ -22,7 +22,7 @@ use rust_crypto as backend;
 pub(crate) const NONCE_LEN: usize = 12;
 pub(crate) const TAG_LEN: usize = 16;
 
-/// `header | nonce`, with capacity for the rest of an encrypted value.
+/// Returns a buffer that holds `header | nonce`, with capacity for the rest of an encrypted value.
 fn new_output_buffer(header: &[u8], nonce: &[u8; NONCE_LEN], plaintext_len: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(header.len() + NONCE_LEN + plaintext_len + TAG_LEN);
     out.extend_from_slice(header);

@@ -21,7 +21,7 @@ impl Aes256Gcm {
         Self(aes_gcm::Aes256Gcm::new(key.into()))
     }
 
-    /// Encrypts with a nonce from `nonce`, unless the backend generates its own. `None`: the plaintext is too long.
+    /// Encrypts with a nonce from `nonce`, unless the backend generates its own. Returns `None` if the plaintext is too long.
     pub(crate) fn encrypt(
         &self,
         header: &[u8],
@@ -50,7 +50,7 @@ impl Aes256Gcm {
         Self::new(key).encrypt(header, || *nonce, aad, plaintext)
     }
 
-    /// `None`: it does not authenticate.
+    /// Decrypts `ciphertext`. Returns `None` if it does not authenticate.
     pub(crate) fn decrypt(
         &self,
         nonce: &[u8; NONCE_LEN],
@@ -86,7 +86,7 @@ impl HmacSha256 {
     }
 }
 
-/// A 256-bit key by RFC 5869; the parts of `info` are concatenated.
+/// Derives a 256-bit key as in RFC 5869. The parts of `info` are concatenated.
 pub(crate) fn hkdf_sha256(
     salt: &[u8],
     secret: &[u8],
@@ -99,12 +99,12 @@ pub(crate) fn hkdf_sha256(
     Some(key)
 }
 
-/// From the kernel.
+/// Fills `out` from the kernel's generator.
 pub(crate) fn fill_random(out: &mut [u8]) -> Result<(), RandomError> {
     getrandom::fill(out).map_err(|_| RandomError)
 }
 
-/// A generator in user space, which the kernel seeds.
+/// Returns a user-space generator that the kernel seeds.
 pub(crate) fn rng() -> impl CryptoRng {
     rand::rng()
 }

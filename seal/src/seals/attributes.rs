@@ -1,4 +1,4 @@
-//! Asks a seal's HSM for the attributes of its keys.
+//! Queries a seal's HSM for the attributes of its keys.
 
 use super::Hsm;
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
 };
 
 impl Hsm {
-    /// What the HSM reports about `part`, and about its HMAC key if it has one.
+    /// Returns the attributes that the HSM reports for `part`, and for its HMAC key if it has one.
     ///
     /// # Errors
     /// If this node has no such HSM, the HSM is unavailable, or the key is not in it.

@@ -1,8 +1,8 @@
 //! One seal of the configuration, and its parts of the cluster's seal keys.
 //!
 //! Invariants
-//! - A seal has to do only with parts that are on record under its name and kind.
-//! - An HSM is asked to use a part only after that very record was pinned there: it may have been away when others opened new ones.
+//! - A seal handles only the parts that are recorded under its name and type.
+//! - An HSM is asked to use a part only after that exact record was pinned in it, because it may have been unavailable when the other seals opened new records.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
@@ -20,13 +20,13 @@ use crate::{
     },
 };
 
-/// What protects the seal key: the kinds of seal there are.
+/// The kinds of seal that can protect the seal key.
 pub enum Seal {
     /// The key is in an HSM and stays there.
     Hsm(Box<HsmConfig>),
-    /// A key of the configuration; of several, the first one from now on.
+    /// Static keys from the configuration. The first one is used for new encryptions.
     Static(Vec<Arc<StaticKey>>),
-    /// Shamir's seal: operators have the key, in shares, and unseal every node ([`Hsm::unlock`](crate::hsm::Hsm::unlock)).
+    /// The Shamir seal: operators hold the key in shares, and unseal every node ([`Hsm::unlock`](crate::hsm::Hsm::unlock)).
     Shares,
     /// A key on another server.
     Remote(Arc<dyn RemoteKey>),
@@ -34,11 +34,11 @@ pub enum Seal {
 
 /// One seal of a node's configuration.
 pub struct NamedSeal {
-    /// What the cluster knows it by, for good; `None`: by its type, such as `pkcs11`.
+    /// The seal's permanent name in the cluster's records. Defaults to its type, such as `pkcs11`.
     pub name: Option<String>,
     /// See [`Seal`].
     pub seal: Seal,
-    /// The cluster is to leave it: it opens what it has sealed, and has no part in new seal keys.
+    /// Set for a seal that the cluster is migrating away from. It still decrypts existing values, but gets no part in new seal keys.
     pub disabled: bool,
 }
 
@@ -52,16 +52,16 @@ impl From<Seal> for NamedSeal {
     }
 }
 
-/// See the module's description. Clones share the seal.
+/// One running seal. Clones share its state.
 #[derive(Clone)]
 pub(super) struct SealBackend {
     pub(super) name: String,
-    /// It opens what it has sealed, and has no part in new seal keys.
+    /// See [`NamedSeal::disabled`].
     pub(super) disabled: bool,
     pub(super) location: SealKeyLocation,
-    /// Fingerprints of the records that the HSM is known to work by.
+    /// Fingerprints of the records that are known to be pinned in the HSM.
     pinned: Arc<Mutex<Vec<Option<String>>>>,
-    /// Locked while the next one runs.
+    /// The last shared proof. Locked while the next one runs.
     shared_proof: Arc<tokio::sync::Mutex<Option<SharedProof>>>,
 }
 
@@ -72,19 +72,19 @@ struct SharedProof {
     outcome: Result<(), HsmError>,
 }
 
-/// Where a seal's key is.
+/// Where a seal's key is held.
 #[derive(Clone)]
 pub(super) enum SealKeyLocation {
     Hsm(Pkcs11Module),
     Software(Arc<KeyProtector>),
 }
 
-/// How keys are looked for in an HSM.
+/// Options for the search for keys in an HSM.
 #[derive(Clone, Copy)]
 pub(super) struct KeySearchOptions {
-    /// Also if they are open, because one may be there now that was not.
+    /// Search even if the keys are already pinned, because a missing key may have appeared.
     pub(super) force_search: bool,
-    /// Even the active one may be missing.
+    /// Succeed even if the active key is missing.
     pub(super) allow_missing_active: bool,
 }
 
@@ -111,7 +111,7 @@ impl SealBackend {
         }
     }
 
-    /// As [`SealKey::seals`] names it.
+    /// Returns the seal's `KIND/NAME`, as in [`SealKey::seals`].
     pub(super) fn id(&self) -> String {
         format!(
             "{}/{}",
@@ -134,19 +134,19 @@ impl SealBackend {
         }
     }
 
-    /// Whether `part` is on record as this seal's.
+    /// Whether `part` is recorded as belonging to this seal.
     pub(super) fn owns(&self, part: &SealKey) -> bool {
         self.name == part.seal_name() && self.location.protector_kind() == part.protector_kind()
     }
 
-    /// Whether, beyond that, the configuration has what `part` is kept by.
+    /// Whether this seal owns `part` and, for a software key, is configured with the key that protects it.
     pub(super) fn may_open(&self, part: &SealKey) -> bool {
         let protected = self.protector().zip(part.kept.as_ref());
         self.owns(part)
             && protected.is_none_or(|(protector, protected)| protector.may_open(protected))
     }
 
-    /// How the HSM is; other seals are asked only when they are needed.
+    /// Returns the health of the HSM. Other seals are contacted only on demand, and always report `Ok`.
     pub(super) fn health(&self) -> SealHealth {
         let module = self.module();
         module.map_or(SealHealth::Ok, |module| module.subscribe().borrow().clone())
@@ -160,7 +160,7 @@ impl SealBackend {
         self.pinned.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens this seal's parts of `config`; those in no HSM go to `soft`. May be dropped. `true`: the active key's is among them.
+    /// Opens this seal's parts of `config`, and adds software keys to `soft_keys`. Returns whether the seal has a part of the active key. Cancel safe.
     pub(super) async fn open(
         &self,
         config: &SealConfig,
@@ -172,7 +172,7 @@ impl SealBackend {
             SealKeyLocation::Hsm(_) if seal_keys.keys().is_empty() => {}
             SealKeyLocation::Hsm(module) => {
                 let pinned = self.pin_keys(module, &seal_keys, search).await;
-                // Another seal opens the active key, and this HSM must find the next one although its own part is destroyed.
+                // Another seal opens the active key, and this HSM must still find the prepared key although its own active part is destroyed.
                 if pinned.as_ref().is_err_and(HsmError::is_key_absent)
                     && seal_keys.prepared().is_some()
                     && config.active_parts().count() > 1
@@ -196,23 +196,26 @@ impl SealBackend {
         seal_keys: &SealConfig,
         search: KeySearchOptions,
     ) -> Result<(), HsmError> {
-        let demoted_active = seal_keys
-            .active()
-            .filter(|_| search.allow_missing_active)
-            .map(|key| SealKey {
+        // Only the active key must exist, so demoting it allows it to be missing.
+        let demoted_active = match seal_keys.active() {
+            Some(key) if search.allow_missing_active => Some(SealKey {
                 state: SealKeyState::DecryptOnly,
                 ..key.clone()
-            });
+            }),
+            Some(_) | None => None,
+        };
         let seal_keys = seal_keys.with_updated_parts(demoted_active.as_slice());
+
         let new_fingerprints: Vec<_> = seal_keys
             .keys()
             .iter()
             .map(|key| key.fingerprint.clone())
             .collect();
         let old_fingerprints = self.pinned().clone();
-        // Until the answer is here, the HSM may work by either.
+        // Until the call returns, the HSM may have either set pinned, so only keys in both are usable.
         self.pinned()
             .retain(|fingerprint| new_fingerprints.contains(fingerprint));
+
         let outcome = module.open(&seal_keys, search.force_search).await;
         match &outcome {
             Ok(()) => *self.pinned() = new_fingerprints,
@@ -222,21 +225,25 @@ impl SealBackend {
         outcome
     }
 
-    /// The HSM, if it can be asked to use `part`.
+    /// Returns the HSM if `part` is pinned in it.
     pub(super) fn module_for(&self, part: &SealKey) -> Result<&Pkcs11Module, HsmError> {
-        let unknown = HsmError::KeyUnknown {
+        if let Some(module) = self.module()
+            && self.has_pinned(part)
+        {
+            return Ok(module);
+        }
+        Err(self.health().call_error().unwrap_or(HsmError::KeyUnknown {
             version: part.version,
-        };
-        let module = self.module().filter(|_| self.has_pinned(part));
-        module.ok_or_else(|| self.health().call_error().unwrap_or(unknown))
+        }))
     }
 
-    /// Has the seal itself open `part`, as at a start: a key in memory does not count.
+    /// Proves that the seal itself can use `part`, as it must at startup. A key that is already in memory does not count.
     pub(super) async fn prove(&self, part: &SealKey) -> Result<(), HsmError> {
         if let Some(protector) = self.protector() {
             return soft::decrypt_and_prove(protector, part).await.map(drop);
         }
-        let (module, record) = (self.module_for(part)?, part.clone());
+        let module = self.module_for(part)?;
+        let record = part.clone();
         let decrypts = module.with_key(SealKeyUse::Decrypt(part.version), move |key| {
             blob::decrypts_canary(key, &record)
         });
@@ -249,7 +256,7 @@ impl SealBackend {
         }
     }
 
-    /// The outcome of a proof of `part` that begins after this call. One runs at a time, and all callers that wait share the next.
+    /// Returns the outcome of a proof of `part` that starts after this call. One proof runs at a time, and all waiting callers share the next one.
     pub(super) async fn prove_shared(&self, part: &SealKey) -> Result<(), HsmError> {
         let arrived = Instant::now();
         let mut last_proof = self.shared_proof.lock().await;

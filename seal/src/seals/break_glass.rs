@@ -1,6 +1,6 @@
 //! Recording a cluster's break-glass key, and unsealing with it.
 //!
-//! Invariant: the key is taken only by a node whose configuration asks for it.
+//! Invariant: a node accepts the key only if its configuration enables break-glass mode.
 
 use std::sync::{Arc, PoisonError};
 
@@ -13,11 +13,11 @@ use crate::{
     software::break_glass::BreakGlassKey,
 };
 
-/// What the wrapped recipient is bound to.
+/// The path to which the wrapped recipient is bound.
 pub(super) const RECIPIENT_PATH: &str = "core/break-glass";
 
 impl Hsm {
-    /// `config`, which is open, with `key` as its break-glass key. To be opened before anything is wrapped.
+    /// Returns `config`, which must be open, with `key` as its break-glass key. Open the result before wrapping anything.
     ///
     /// # Errors
     /// As [`Hsm::wrap_core`].
@@ -39,14 +39,13 @@ impl Hsm {
         }))
     }
 
-    /// How the break-glass key of `config` is shared, if this node is to be unsealed by it and has not been given it yet.
+    /// Returns the share configuration of the break-glass key of `config`, if this node is in break-glass mode and has not received the key yet.
     #[must_use]
     pub fn awaits_break_glass(&self, config: &SealConfig) -> Option<ShareConfig> {
-        let awaits = self.0.is_break_glass_mode && !self.has_break_glass_key(config);
-        config
-            .break_glass()
-            .filter(|_| awaits)
-            .map(|record| record.sharing)
+        if !self.0.is_break_glass_mode || self.has_break_glass_key(config) {
+            return None;
+        }
+        config.break_glass().map(|record| record.sharing)
     }
 
     /// Whether operators have given this node the break-glass key of `config`.

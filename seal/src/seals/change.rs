@@ -1,10 +1,10 @@
-//! New seal keys: a cluster's first one, the next one, and those by which it gains, loses or changes a seal.
+//! Creates seal keys: a cluster's first key, its successors, and the keys with which it adds, removes or replaces a seal.
 //!
 //! In: the cluster's seal configuration. Out: records for the caller to commit.
 //!
 //! Invariants
 //! - A new key has one part in each enabled seal. The seals of a version never change.
-//! - A cluster leaves all its seals at once only if operators have agreed, by their shares.
+//! - A cluster leaves all its seals at once only if operators have consented with their shares.
 
 use std::sync::atomic::Ordering;
 
@@ -26,14 +26,20 @@ use crate::{
     software::{protector::PROTECTED_KEY_PATH, soft},
 };
 
+/// Which nodes are known to have this node's `seal` stanzas.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ConfigScope {
+    ThisNode,
+    AllMembers,
+}
+
 impl Hsm {
-    /// What init does first: looks under the configured label and says which key to use. Changes nothing in the HSM.
+    /// The first step of initialization: searches for the configured label and returns the key to use. Changes nothing in the HSM.
     ///
-    /// No key and `generate_key`: an intent with a new random `CKA_ID`. Exactly one key: an intent that adopts it.
+    /// If there is no key and `generate_key` is set, returns an intent with a new random `CKA_ID`. If there is exactly one key, returns an intent that adopts it.
     ///
     /// # Errors
-    /// `KeyMissing` without `generate_key`, `KeyDuplicate` for more than one, `Misconfigured` when the token cannot do
-    /// what is configured, or as any call.
+    /// `KeyMissing` without `generate_key`, `KeyDuplicate` for more than one key, `Misconfigured` when the token does not support the configuration, or as any HSM call.
     pub async fn plan_key(&self) -> Result<SealKey, HsmError> {
         let enabled = self.enabled_backends();
         let mut parts = Vec::new();
@@ -43,14 +49,12 @@ impl Hsm {
         combine_parts(&enabled, parts)
     }
 
-    /// Makes sure that the key of `intent` exists and works, and gives the record to keep, with its canary.
+    /// Ensures that the key of `intent` exists and works. Returns the record to store, with its canary.
     ///
-    /// May be repeated: a key that an earlier try has made is found by its label and id. The record need not be the intent: a
-    /// mechanism that does not work gives way to the next, and a first key follows a configuration that was corrected meanwhile.
+    /// Safe to retry: a key that an earlier attempt generated is found by its label and ID. The record may differ from the intent, because a mechanism that does not work falls back to the next one, and a first key follows a configuration that was corrected meanwhile.
     ///
     /// # Errors
-    /// `KeyDuplicate` when another key has the label, `KeyMissing` when the key to adopt is gone, `Misconfigured` when
-    /// the HSM does not do what it must or the intent is for other seals, or as any call.
+    /// `KeyDuplicate` when another key has the label, `KeyMissing` when the key to adopt no longer exists, `Misconfigured` when the HSM lacks a required capability or the intent is for other seals, or as any HSM call.
     pub async fn establish_key(&self, intent: &SealKey) -> Result<SealKey, HsmError> {
         intent.validate()?;
         let enabled = self.enabled_backends();
@@ -62,11 +66,12 @@ impl Hsm {
                 "the new seal key was planned by a node whose seals differ from this node's",
             ));
         }
+
         let mut parts = Vec::new();
         for backend in &enabled {
             let part = match intent.part_for_seal(&backend.name) {
                 Some(part) => part,
-                // The configuration was changed after an initialization that was not finished.
+                // The configuration was changed after an unfinished initialization.
                 None => plan_first_part(backend).await?,
             };
             parts.push(match &backend.location {
@@ -79,48 +84,51 @@ impl Hsm {
         combine_parts(&enabled, parts)
     }
 
-    /// The key that is to take over from the active one of `known`, as an intent for [`Hsm::establish_key`]; `None`: none is. One is
-    /// if the configuration names other seals, or a key of a label that the cluster has never had, or if somebody has `asked` for one that
-    /// is still to be made. Changes nothing in the HSM.
+    /// Plans the successor of the active key of `config`, as an intent for [`Hsm::establish_key`]. Changes nothing in the HSM.
+    ///
+    /// A successor is needed if the node's configuration names other seals or a label that the cluster has never used, or if `is_requested` asks for a newly generated key. Otherwise returns `None`.
     ///
     /// # Errors
-    /// As [`Hsm::plan_key`]; `Misconfigured` also where keys cannot be replaced, or not made.
+    /// As [`Hsm::plan_key`]; also `Misconfigured` if keys cannot be replaced or generated.
     pub async fn plan_next(
         &self,
         config: &SealConfig,
         is_requested: bool,
     ) -> Result<Option<SealKey>, HsmError> {
-        self.plan(config, is_requested, false).await
+        self.plan(config, is_requested, ConfigScope::ThisNode).await
     }
 
-    /// As [`Hsm::plan_next`], and also if the configuration names a key that the cluster has had, or another static or transit key.
-    /// Only for a configuration that all members share: during a rollout, an old one must not ask for the old key back.
+    /// Like [`Hsm::plan_next`], but also plans a successor if the configuration names a key that the cluster has used before, or another static or transit key.
+    ///
+    /// Use it only for a configuration that all members share: during a rollout, an old configuration must not rotate back to the old key.
     ///
     /// # Errors
     /// As [`Hsm::plan_next`].
     pub async fn plan_configured(&self, config: &SealConfig) -> Result<Option<SealKey>, HsmError> {
-        self.plan(config, false, true).await
+        self.plan(config, false, ConfigScope::AllMembers).await
     }
 
     async fn plan(
         &self,
         config: &SealConfig,
         is_requested: bool,
-        is_cluster_wide: bool,
+        scope: ConfigScope,
     ) -> Result<Option<SealKey>, HsmError> {
-        // A reload must not come between the consent and the seals that it is for.
+        // The lock keeps a reload from replacing the seals between reading them and reading the operators' consent to them.
         let guard = self.0.pinning_lock.lock().await;
         let enabled = self.enabled_backends();
-        let (version, is_migration) = (config.next_version(), self.is_migration(config));
+        let version = config.next_version();
+        let is_migration = self.is_migration(config);
         if is_migration && !self.is_migration_allowed() {
             return Ok(None);
         }
         let mut needs_new_key = is_requested || is_migration || self.has_other_seals(config);
         drop(guard);
+
         let mut parts = Vec::new();
         for backend in &enabled {
             let stanza = backend.configured_key();
-            let reuses_former_key = is_cluster_wide
+            let reuses_former_key = scope == ConfigScope::AllMembers
                 && !config
                     .active_parts()
                     .any(|part| stanza.is_satisfied_by(part, config));
@@ -129,7 +137,11 @@ impl Hsm {
                 SealKeyLocation::Software(protector) => parts.push(soft::plan(protector, version)?),
                 SealKeyLocation::Hsm(module) => {
                     let seal_keys = config.filter_parts(|part| backend.owns(part));
-                    let current = seal_keys.active().filter(|_| !is_migration);
+                    let current = if is_migration {
+                        None
+                    } else {
+                        seal_keys.active()
+                    };
                     let next = module
                         .plan_next(
                             &seal_keys,
@@ -144,12 +156,14 @@ impl Hsm {
                 }
             }
         }
-        needs_new_key
-            .then(|| combine_parts(&enabled, parts))
-            .transpose()
+
+        if !needs_new_key {
+            return Ok(None);
+        }
+        combine_parts(&enabled, parts).map(Some)
     }
 
-    /// The enabled seals of the configuration, as [`SealKey::seals`] names them.
+    /// Returns this node's enabled seals, in the format of [`SealKey::seals`].
     #[must_use]
     pub fn seals(&self) -> Vec<String> {
         let mut seals: Vec<_> = self
@@ -161,7 +175,7 @@ impl Hsm {
         seals
     }
 
-    /// Whether they are not those of the cluster that has `config`.
+    /// Whether this node's enabled seals differ from those of the active key of `config`.
     #[must_use]
     pub fn has_other_seals(&self, config: &SealConfig) -> bool {
         config
@@ -169,10 +183,10 @@ impl Hsm {
             .is_some_and(|key| key.seals() != self.seals())
     }
 
-    /// Whether the cluster that has `config` is to leave all its seals for others.
+    /// Whether this node's configuration replaces all seals of the cluster that has `config`.
     #[must_use]
     pub fn is_migration(&self, config: &SealConfig) -> bool {
-        // Then a seal of the old name may be a new one.
+        // In break-glass mode, a seal with the old name may be a new one that lacks the key.
         let is_lost = |part| self.has_break_glass_key(config) && !self.has_part(part);
         let keeps_seal = |part| {
             self.enabled_backends()
@@ -183,18 +197,18 @@ impl Hsm {
         self.awaits_break_glass(config).is_some() || !config.active_parts().any(keeps_seal)
     }
 
-    /// Operators agree that the cluster changes to the seal that the configuration names.
+    /// Records the operators' consent to migrating the cluster to the configured seals.
     pub fn allow_migration(&self) {
         self.0.is_migration_allowed.store(true, Ordering::Relaxed);
     }
 
-    /// Whether operators have agreed.
+    /// Whether operators have consented to a migration.
     #[must_use]
     pub fn is_migration_allowed(&self) -> bool {
         self.0.is_migration_allowed.load(Ordering::Relaxed)
     }
 
-    /// `config` as it has to be when operators get shares of another `key`: if it is they who open the seal, by that one.
+    /// Returns `config` as it must be after operators receive shares of the new `key`: a seal key protected by unseal keys is rewrapped with it.
     ///
     /// # Errors
     /// `KeyUnknown` when the keys of `config` are not open.
@@ -202,7 +216,7 @@ impl Hsm {
         config.try_map_keys(|record| self.0.soft_keys.rewrap_with_unseal_key(record, key))
     }
 
-    /// `config` with its active key kept as the configuration wants it now, by the same seals as before; `None`: it is, as far as it is open.
+    /// Returns `config` with its active key rewrapped by the currently configured keys of the same seals, or `None` if no open part needs that.
     ///
     /// # Errors
     /// As [`Hsm::establish_key`].
@@ -218,11 +232,13 @@ impl Hsm {
                 changed.extend(self.0.soft_keys.rewrap(protector, part).await?);
             }
         }
-        Ok((!changed.is_empty()).then(|| config.with_updated_parts(&changed)))
+        if changed.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(config.with_updated_parts(&changed)))
     }
 
-    /// `after` with its older keys, but for those in an HSM, and the break-glass recipient wrapped by the active one, which takes over at
-    /// `now_ms`.
+    /// Returns `config` with its older software keys and its break-glass recipient rewrapped by the active key, which is activated at `now_ms`.
     ///
     /// # Errors
     /// As [`Hsm::wrap_core_by`].
@@ -234,12 +250,10 @@ impl Hsm {
         let version = config.active().ok_or_else(keys_not_loaded)?.version;
         let mut rewrapped = Vec::new();
         for part in config.parts() {
-            let Some(key) = self
-                .0
-                .soft_keys
-                .get(part)
-                .filter(|_| part.version != version)
-            else {
+            if part.version == version {
+                continue;
+            }
+            let Some(key) = self.0.soft_keys.get(part) else {
                 continue;
             };
             let blob = self
@@ -256,6 +270,7 @@ impl Hsm {
             });
         }
         let config = config.with_updated_parts(&rewrapped);
+
         let Some(record) = config.break_glass() else {
             return Ok(config);
         };
@@ -266,16 +281,20 @@ impl Hsm {
         let wrapped = self
             .wrap_core_by(version, break_glass::RECIPIENT_PATH, &recipient)
             .await?;
-        let used_ms = self.has_break_glass_key(&config).then_some(now_ms);
+        let used_ms = if self.has_break_glass_key(&config) {
+            Some(now_ms)
+        } else {
+            record.used_ms
+        };
         Ok(config.with_break_glass(BreakGlass {
             recipient: BASE64.encode(wrapped),
-            used_ms: used_ms.or(record.used_ms),
+            used_ms,
             ..record.clone()
         }))
     }
 }
 
-/// One key of `parts`, which are those of the enabled seals in their order.
+/// Combines `parts`, one for each of the `enabled` seals and in the same order, into one key.
 fn combine_parts(enabled: &[SealBackend], parts: Vec<SealKey>) -> Result<SealKey, HsmError> {
     let mut named = enabled.iter().zip(parts).map(|(backend, part)| SealKey {
         seal: backend.name.clone(),
@@ -299,7 +318,7 @@ async fn plan_first_part(backend: &SealBackend) -> Result<SealKey, HsmError> {
     }
 }
 
-/// The intent to go on with a key in an HSM, as a part of `version`.
+/// Returns an intent to keep using an existing HSM key as a part of `version`.
 fn readopt_intent(key: &SealKey, version: u32) -> SealKey {
     SealKey {
         version,

@@ -1,13 +1,10 @@
-//! Opens another seal configuration, a snapshot's, as a node would at a cold start, without touching the keys in use.
+//! Opens a snapshot's seal configuration as a node would at a cold start, without affecting the keys in use.
 //!
-//! In: a seal configuration, and how its values are wrapped. Out: a second handle that works by it, or the keys that do not open.
+//! In: a seal configuration, and how its values are wrapped. Out: a second handle that uses it, or the keys that cannot be opened.
 //!
 //! Invariants
-//! - Only the configured seals count, never a seal key that is open in memory. Operators are the seal of unseal keys and of the
-//!   break-glass key, so what they have given to this node counts while the configuration asks for it. Unseal keys that a rekey has
-//!   replaced count only if they were given again for the snapshot.
-//! - An HSM is asked over its existing login. Only if it shows no such key does a helper process log in, under the PIN guard: some
-//!   modules hide a key that was imported after their context was created.
+//! - Only the configured seals count, never a seal key that is open in memory. For unseal keys and the break-glass key, operators act as the seal, so a key that they submitted to this node counts while the configuration calls for it. Unseal keys that a rekey has replaced count only if they were submitted again for the snapshot.
+//! - An HSM is queried over its existing login. Only if it does not show the key does a helper process log in, under the PIN guard, because some modules hide a key that was imported after their context was created.
 
 use std::{
     sync::{Arc, PoisonError, RwLock},
@@ -32,13 +29,13 @@ use crate::{
 /// How long a snapshot's unseal keys count as evidence that operators still have them.
 const SNAPSHOT_KEY_TTL: Duration = Duration::from_secs(3600);
 
-/// A needed key that does not open.
+/// A required key that cannot be opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SealKeyFailure {
     /// Version of the seal key.
     pub version: u32,
-    /// The part of one seal; `None`: the failure is not that of a particular seal.
+    /// The part that failed, or `None` if the failure is not specific to one seal.
     pub part: Option<SealKey>,
     /// The cause.
     pub error: HsmError,
@@ -52,11 +49,9 @@ impl SealKeyFailure {
         let Some(part) = &self.part else {
             return format!("seal key version {version}");
         };
-        let (label, kind, name) = (
-            physical_label(part),
-            seal_type_name(part.protector_kind()),
-            part.seal_name(),
-        );
+        let label = physical_label(part);
+        let kind = seal_type_name(part.protector_kind());
+        let name = part.seal_name();
         if name == kind {
             format!("key `{label}` (version {version}, {kind} seal)")
         } else {
@@ -64,21 +59,22 @@ impl SealKeyFailure {
         }
     }
 
-    /// The seal whose HSM may show the key in a new context.
+    /// Returns the name of the seal whose HSM may show the key in a new context.
     fn possibly_hidden_by(&self) -> Option<&str> {
-        let part = self.part.as_ref().filter(|_| self.error.is_key_absent());
-        part.map(SealKey::seal_name)
+        if !self.error.is_key_absent() {
+            return None;
+        }
+        self.part.as_ref().map(SealKey::seal_name)
     }
 }
 
 impl Hsm {
-    /// Proves that this node could open `config`, and every value wrapped as in `needs`, after a restart. Returns a handle that works
-    /// by `config`; it shares only connections with this one.
+    /// Proves that after a restart this node could open `config`, and decrypt every value wrapped as in `wrappings`. Returns a handle that uses `config`, and shares only connections with this one.
     ///
     /// `reconnect` returns the configuration of the HSM with the given seal name, with a helper process.
     ///
     /// # Errors
-    /// Each key that is needed and does not open.
+    /// Each required key that cannot be opened.
     pub async fn open_cold(
         &self,
         config: &SealConfig,
@@ -89,34 +85,38 @@ impl Hsm {
         let Err(failures) = cold.prove_required_keys(config, wrappings).await else {
             return Ok(cold);
         };
+
+        // Retry in a new helper process for each HSM that may be hiding a key.
         let mut new_modules: Vec<(&str, Pkcs11Module)> = Vec::new();
         for name in failures
             .iter()
             .filter_map(SealKeyFailure::possibly_hidden_by)
         {
-            if new_modules.iter().all(|(started, _)| *started != name) {
-                let hsm_config = reconnect(name).filter(|hsm_config| hsm_config.helper.is_some());
-                new_modules
-                    .extend(hsm_config.and_then(|hsm_config| {
-                        Some((name, Pkcs11Module::start(hsm_config).ok()?))
-                    }));
+            if new_modules.iter().all(|(started, _)| *started != name)
+                && let Some(hsm_config) = reconnect(name)
+                && hsm_config.helper.is_some()
+                && let Ok(module) = Pkcs11Module::start(hsm_config)
+            {
+                new_modules.push((name, module));
             }
         }
         if new_modules.is_empty() {
             return Err(failures);
         }
+
         let cold = self.detached(config, &new_modules);
         match cold.prove_required_keys(config, wrappings).await {
             Ok(()) => {}
             Err(remaining) if remaining.iter().all(|failure| failures.contains(failure)) => {
                 return Err(remaining);
             }
-            // The first failures say more: a module may refuse a second process.
+            // The first failures are more informative, because a module may reject a second process.
             Err(mut remaining) => {
                 remaining.retain(|failure| matches!(failure.error, HsmError::PinRefused { .. }));
                 return Err([failures, remaining].concat());
             }
         }
+
         *lock(&self.0.stale_seals) = new_modules
             .iter()
             .map(|(name, _)| (*name).to_owned())
@@ -124,7 +124,7 @@ impl Hsm {
         Ok(cold)
     }
 
-    /// A handle that works by `config`, which may be opened by seal keys in memory. Proves nothing about a restart.
+    /// Returns a handle that uses `config`, which may be opened with seal keys that are in memory. Proves nothing about a restart.
     ///
     /// # Errors
     /// As [`Hsm::open`].
@@ -137,7 +137,7 @@ impl Hsm {
         Ok(warm)
     }
 
-    /// As [`Hsm::open`] for a configuration that a restore has made the cluster's: finds all that [`Hsm::open_cold`] has found.
+    /// Like [`Hsm::open`], for the configuration that a restore has installed. Finds every key that [`Hsm::open_cold`] found.
     ///
     /// # Errors
     /// As [`Hsm::open`].
@@ -147,7 +147,8 @@ impl Hsm {
         }
         let stale = lock(&self.0.stale_seals).clone();
         for backend in self.backends().iter() {
-            if let Some(module) = backend.module().filter(|_| stale.contains(&backend.name))
+            if let Some(module) = backend.module()
+                && stale.contains(&backend.name)
                 && module.mark_stale().await.is_ok()
             {
                 lock(&self.0.stale_seals).retain(|name| *name != backend.name);
@@ -158,7 +159,7 @@ impl Hsm {
         Ok(())
     }
 
-    /// Keeps `key`, which operators' shares add up to, for the restore of a snapshot with `config`. `false`: it does not open that.
+    /// Holds `key`, combined from operators' shares, for the restore of a snapshot with `config`. Returns `false` if it is not the snapshot's unseal key.
     #[must_use]
     pub fn set_snapshot_unseal_key(&self, config: &SealConfig, key: SecretBytes) -> bool {
         let decrypts = config
@@ -170,13 +171,13 @@ impl Hsm {
         decrypts
     }
 
-    /// How many of the values in `needs` this handle, which works by `config`, has no key for.
+    /// Counts the values in `requirements` that this handle, which uses `config`, has no key for.
     #[must_use]
     pub fn count_unreadable(&self, config: &SealConfig, requirements: &SealKeyRequirements) -> u64 {
         requirements.count(|wrapping| !self.can_decrypt(config, wrapping))
     }
 
-    /// Whether the keys by which `other` would open `blob` are on record in this handle's configuration.
+    /// Whether the keys with which `other` would decrypt `blob` are recorded in this handle's configuration.
     #[must_use]
     pub fn shares_keys_of(&self, other: &Self, blob: &[u8]) -> bool {
         let opened = other.opened();
@@ -205,6 +206,7 @@ impl Hsm {
             .is_some_and(|opened| opened.config.parts().any(is_same))
     }
 
+    /// Returns the unseal key that was submitted for a snapshot, and when, if it is the one for `config`.
     fn snapshot_key(&self, config: &SealConfig) -> Option<(Arc<SecretBytes>, Instant)> {
         let key = lock(&self.0.snapshot_unseal_key).clone();
         key.filter(|(key, _)| {
@@ -220,10 +222,11 @@ impl Hsm {
         }
     }
 
-    /// A handle with the same seals and no open key. `fresh`: connections that replace those of the named seals.
+    /// Returns a handle with the same seals and no open keys. `replacement` holds connections to use instead of those of the named seals.
     fn detached(&self, config: &SealConfig, replacement: &[(&str, Pkcs11Module)]) -> Self {
         let opened = self.opened();
         let active_key = opened.as_ref().and_then(|opened| opened.config.active());
+
         let backends = self.backends();
         let backends = backends.iter().map(|backend| {
             let location = match &backend.location {
@@ -236,7 +239,7 @@ impl Hsm {
                     )
                 }
                 SealKeyLocation::Software(protector) => {
-                    // After a migration the former unseal key is only in memory.
+                    // After a migration the former unseal key exists only in memory, so it must not count.
                     let accepts_unseal_key =
                         !backend.disabled || active_key.is_none_or(SealKey::needs_unseal_keys);
                     SealKeyLocation::Software(self.detached_protector(
@@ -248,19 +251,22 @@ impl Hsm {
             };
             SealBackend::new(Some(backend.name.clone()), backend.disabled, location)
         });
+
         let detached = Self::from_backends(backends.collect(), self.0.is_break_glass_mode);
         let break_glass = detached.0.break_glass_key.write();
         *break_glass.unwrap_or_else(PoisonError::into_inner) = self.break_glass_key(config);
-        // After a rekey the node need not have the new unseal keys, which its next start requires with or without the restore.
-        let is_current =
-            |key: &&SealKey| active_key.is_some_and(|module_in_use| module_in_use.kept == key.kept);
-        let shamir_key = config.active().filter(|key| key.needs_unseal_keys());
-        if let Some(key) = shamir_key.filter(is_current) {
+
+        // After a rekey the node may lack the new unseal keys, but its next start requires them with or without the restore.
+        if let Some(key) = config.active()
+            && key.needs_unseal_keys()
+            && active_key.is_some_and(|active_key| active_key.kept == key.kept)
+        {
             self.copy_soft_key(key, &detached);
         }
         detached
     }
 
+    /// Returns the protector for a detached handle. A Shamir protector is copied, with only an unseal key that counts for a cold start.
     fn detached_protector(
         &self,
         protector: &Arc<KeyProtector>,
@@ -270,6 +276,7 @@ impl Hsm {
         let KeyProtector::Shamir(unseal_key) = &**protector else {
             return Arc::clone(protector);
         };
+
         let unseal_key = unseal_key
             .read()
             .unwrap_or_else(PoisonError::into_inner)
@@ -280,9 +287,16 @@ impl Hsm {
             let protected = key_record.kept.as_ref();
             protected.is_some_and(|protected| !protector.is_locked(key_record.version, protected))
         };
-        let current = unseal_key.filter(|_| active_key.is_none_or(is_unlocked));
-        let copy = KeyProtector::Shamir(RwLock::new(current.filter(|_| accepts_unseal_key)));
-        if let Some((key, provided_at)) = self.snapshot_key(config).filter(|_| accepts_unseal_key)
+        let is_current = unseal_key.is_some() && active_key.is_none_or(is_unlocked);
+        let current = if is_current && accepts_unseal_key {
+            unseal_key
+        } else {
+            None
+        };
+
+        let copy = KeyProtector::Shamir(RwLock::new(current));
+        if accepts_unseal_key
+            && let Some((key, provided_at)) = self.snapshot_key(config)
             && provided_at.elapsed() < SNAPSHOT_KEY_TTL
         {
             copy.set_unseal_key(&key);
@@ -310,13 +324,15 @@ impl Hsm {
             }
             return Err(failures);
         }
-        // A slow seal is not waited for once another has opened the active key.
+
+        // `open` does not wait for a slow seal once another has opened the active key, so parts may still be missing.
         if !wrappings
             .iter()
             .all(|wrapping| self.can_decrypt(config, *wrapping))
         {
             self.open_missing_parts().await;
         }
+
         for wrapping in wrappings
             .iter()
             .filter(|candidate| !self.can_decrypt(config, **candidate))
@@ -326,11 +342,16 @@ impl Hsm {
                 failures.push(unexplained_failure(config, *wrapping));
             }
         }
+
         failures.dedup();
-        failures.is_empty().then_some(()).ok_or(failures)
+        if failures.is_empty() {
+            Ok(())
+        } else {
+            Err(failures)
+        }
     }
 
-    /// Whether a key that opens such values was found, and has opened its canary.
+    /// Whether a key for values with this `wrapping` was found, and has decrypted its canary.
     fn can_decrypt(&self, config: &SealConfig, wrapping: Wrapping) -> bool {
         if self.has_break_glass_key(config) {
             return wrapping.break_glass;
@@ -338,7 +359,7 @@ impl Hsm {
         wrapping.parts(config).any(|part| self.has_part(part))
     }
 
-    /// Adds to `failures` why each of `parts` does not open. `false`: all do.
+    /// Adds to `failures` the error of each of `parts` that cannot be opened. Returns whether any part failed.
     async fn collect_failures(
         &self,
         config: &SealConfig,
@@ -374,7 +395,7 @@ impl Hsm {
     }
 }
 
-/// For values that do not open although no seal reports a failure.
+/// Builds the failure for values that cannot be decrypted although no seal reports an error.
 fn unexplained_failure(config: &SealConfig, wrapping: Wrapping) -> SealKeyFailure {
     let version = wrapping.version;
     let error = if config.key(version).is_none() {

@@ -1,4 +1,4 @@
-//! What this node's configuration names, and which recorded keys its seals can open.
+//! The keys that this node's configuration names, and which recorded keys its seals can use.
 
 use super::{
     backend::{SealBackend, SealKeyLocation},
@@ -13,21 +13,21 @@ use crate::{
 };
 
 impl Hsm {
-    /// The keys that this node's seals name, disabled seals included. Never touches the HSM.
+    /// Returns the keys that this node's seals name, including disabled seals. Never calls the HSM.
     #[must_use]
     pub fn configured_keys(&self) -> Vec<ConfiguredKey> {
         let backends = self.backends();
         let stanzas = backends.iter().map(SealBackend::configured_key);
-        // Every node has a disabled seal for unseal keys, without a stanza.
+        // Skip the implicit disabled Shamir seal, which has no stanza.
         stanzas
             .filter(|stanza| !(stanza.disabled && stanza.key.is_unseal_key()))
             .collect()
     }
 
-    /// Has the seal open `part` as it would at a start. Unseal keys are not checked: operators enter them.
+    /// Proves that the seal can use `part`, as it must at startup. Unseal keys are not checked, because operators enter them.
     ///
     /// # Errors
-    /// `Misconfigured` if no seal has the key, or has another one of that name; otherwise as any call.
+    /// `Misconfigured` if no seal has the key, or the seal has a different key with that name; otherwise as any HSM call.
     pub async fn prove_part(&self, part: &SealKey) -> Result<(), HsmError> {
         part.validate()?;
         if part.needs_unseal_keys() {
@@ -36,7 +36,7 @@ impl Hsm {
         self.backend_for(part)?.prove(part).await
     }
 
-    /// Whether this node has none of the keys that open `stored`, as opposed to an HSM that is unavailable. Never touches the HSM.
+    /// Whether this node has none of the keys that decrypt `stored`, as opposed to having an unavailable HSM. Never calls the HSM.
     #[must_use]
     pub fn lacks_key_for(&self, stored: &[u8]) -> bool {
         let (Some(opened), Some(wrapping)) = (self.opened(), Wrapping::from_stored(stored)) else {

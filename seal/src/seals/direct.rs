@@ -1,4 +1,4 @@
-//! Direct seal wrap by the seals of the active key: each HSM encrypts the whole value, several chunks at a time (`crate::direct`).
+//! Direct seal wrap with the seals of the active key: each HSM encrypts the whole value, several chunks at a time (`crate::direct`).
 
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
@@ -13,11 +13,11 @@ use crate::{
     slots,
 };
 
-/// A value with more chunks waits for every seal: the time that a slower one is otherwise given might never be enough.
+/// A value with more chunks waits for every seal, because the grace period might never be enough for a slower one.
 const MAX_CHUNKS_WITH_GRACE: usize = 16;
 
 impl SealKey {
-    /// Why this key cannot be used for direct seal wrap; `None`: it can.
+    /// Returns why this key cannot be used for direct seal wrap, or `None` if it can.
     #[must_use]
     pub fn direct_unsupported_reason(&self) -> Option<String> {
         self.parts().find_map(|part| {
@@ -42,7 +42,8 @@ fn unsupported_reason<'a>(
     mut keys: impl Iterator<Item = &'a SealKey>,
 ) -> Option<String> {
     if config.break_glass().is_some() {
-        let reason = "the cluster has a break-glass key, which needs a copy of every value that is encrypted outside the HSM";
+        let reason = "the cluster has a break-glass key, which needs a copy of every value that is \
+                      encrypted outside the HSM";
         return Some(reason.to_owned());
     }
     keys.find_map(SealKey::direct_unsupported_reason)
@@ -53,7 +54,7 @@ fn value_too_long() -> HsmError {
 }
 
 impl Hsm {
-    /// Why direct seal wrap cannot be enabled, by the active key and the one that is about to replace it; `None`: it can. Never calls the HSM.
+    /// Returns why the active or the prepared key rules out direct seal wrap, or `None` if it can be enabled. Never calls the HSM.
     #[must_use]
     pub fn direct_unsupported_reason(&self) -> Option<String> {
         let Some(opened) = self.opened() else {
@@ -69,11 +70,14 @@ impl Hsm {
         let key = opened.config.active().ok_or_else(keys_not_loaded)?;
         if let Some(reason) = unsupported_reason(&opened.config, [key].into_iter()) {
             return Err(misconfigured(format!(
-                "direct seal wrap is not possible: {reason}; set the mount's seal_wrap_mode to envelope"
+                "direct seal wrap is not possible: {reason}; set the mount's seal_wrap_mode to \
+                 envelope"
             )));
         }
         self.require_passed_trial(&opened.config)?;
-        let (id, chunks) = (*random_array::<ID_LEN>()?, direct::split_into_chunks(value));
+
+        let id = *random_array::<ID_LEN>()?;
+        let chunks = direct::split_into_chunks(value);
         let encrypt_slot = async |part| {
             let encrypted = self.encrypt_chunks(part, (path, id), &chunks);
             direct::encode(&id, &encrypted.await?).ok_or_else(value_too_long)
@@ -81,6 +85,7 @@ impl Hsm {
         let attempts = key.parts().map(|part| encrypt_slot(part).boxed()).collect();
         let outcomes =
             race::collect_outcomes(attempts, true, |_| chunks.len() <= MAX_CHUNKS_WITH_GRACE).await;
+
         let failures = key.parts().zip(&outcomes).filter_map(|(part, outcome)| {
             Some((part.seal_name(), outcome.as_ref().err()?.clone()))
         });
@@ -88,6 +93,8 @@ impl Hsm {
         if failures.len() == outcomes.len() {
             return Err(race::combine_errors(&failures));
         }
+
+        // A seal that failed leaves its slot empty.
         let filled = outcomes.into_iter().map(Result::unwrap_or_default);
         let filled: Vec<_> = filled.collect();
         slots::encode(slots::SUITE_DIRECT, key.version, &filled, &[]).ok_or_else(value_too_long)
@@ -106,14 +113,20 @@ impl Hsm {
         };
         let opened = self.opened().ok_or_else(|| unknown.clone())?;
         let key = opened.config.key(slots.key_version).ok_or(unknown)?;
+
         let mut attempts = Vec::new();
-        // A key in memory never made such a value.
+        // Skip software keys, which never encrypt direct values.
         let filled = self.filled_slots(key, &slots).into_iter();
         for (part, slot) in filled.filter(|(part, _)| part.kept.is_none()) {
             let attempt = async move {
                 let (id, chunks) = direct::parse(slot).ok_or(HsmError::Rejected)?;
-                let (key_use, work) = (SealKeyUse::Decrypt, direct::decrypt_chunk);
-                let decrypted = self.map_chunks(part, key_use, (path, id), &chunks, work);
+                let decrypted = self.map_chunks(
+                    part,
+                    SealKeyUse::Decrypt,
+                    (path, id),
+                    &chunks,
+                    direct::decrypt_chunk,
+                );
                 let decrypted = decrypted.await?;
                 let parts: Vec<&[u8]> = decrypted.iter().map(|chunk| &**chunk).collect();
                 Ok(parts.concat())
@@ -140,8 +153,9 @@ impl Hsm {
             direct::encrypt_chunk,
         );
         let encrypted = encrypted.await?;
+
         backend.prove_shared(part).await?;
-        // The proof of a new connection says nothing about the old one.
+        // A proof on a new connection says nothing about chunks that were encrypted on the old one.
         if health.has_changed().unwrap_or(true) {
             return Err(unavailable(
                 "the connection was interrupted while the value was encrypted",
@@ -150,7 +164,7 @@ impl Hsm {
         Ok(encrypted)
     }
 
-    /// The results of `work` on all `chunks` with one seal's key, in their order.
+    /// Runs `work` on all `chunks` with one seal's key. Returns the results in chunk order.
     async fn map_chunks<T: Send + 'static>(
         &self,
         part: &SealKey,
@@ -167,6 +181,7 @@ impl Hsm {
             index: 0,
             count: u32::try_from(chunks.len()).map_err(|_| value_too_long())?,
         };
+
         let mut calls = Vec::new();
         for (index, chunk) in (0..).zip(chunks) {
             let position = ChunkPosition {
@@ -181,6 +196,7 @@ impl Hsm {
             };
             calls.push(call.boxed());
         }
+
         let results = stream::iter(calls).buffered(limiter.max_in_flight());
         results.try_collect().await
     }

@@ -20,7 +20,7 @@ use crate::{
     },
 };
 
-/// A handle to the seal keys; all clones share them. An HSM's supervisor ends when the last one is dropped.
+/// A handle to the seal keys, which all its clones share. An HSM's supervisor exits when the last clone is dropped.
 #[derive(Clone)]
 pub struct Hsm(
     pub(super) Arc<SealHandleState>,
@@ -28,18 +28,19 @@ pub struct Hsm(
     Option<Arc<SealConfig>>,
 );
 
-/// Where seal keys are.
+/// The state that all clones of an [`Hsm`] share.
 pub(super) struct SealHandleState {
-    /// By priority. Replaced only during a `turn`.
+    /// The seals, in priority order. Replaced only while `pinning_lock` is held.
     pub(super) backends: RwLock<Arc<[SealBackend]>>,
     pub(super) soft_keys: SoftKeys,
     pub(super) opened: RwLock<Option<Arc<OpenedSealKeys>>>,
-    /// Held by who has an HSM pin keys.
+    /// Held while keys are being pinned in an HSM.
     pub(super) pinning_lock: Mutex<()>,
-    /// Whether the node is to be unsealed by the break-glass key, and that key once it was given.
+    /// Whether the node is configured to be unsealed with the break-glass key.
     pub(super) is_break_glass_mode: bool,
+    /// The break-glass key, once operators have submitted it.
     pub(super) break_glass_key: RwLock<Option<Arc<BreakGlassKey>>>,
-    /// Tells when operators have given a key, it was forgotten, or the seals were replaced.
+    /// Signaled when an operator key is submitted or cleared, or the seals are replaced.
     pub(super) changed: watch::Sender<()>,
     /// See [`Hsm::allow_migration`].
     pub(super) is_migration_allowed: AtomicBool,
@@ -54,7 +55,7 @@ pub(super) struct SealHandleState {
 
 /// An unseal trial in which a seal responded, and did not decrypt the cluster's keys.
 pub(super) struct FailedTrial {
-    /// Of the seal key that was active. Its successor is not affected.
+    /// Fingerprint of the seal key that was active during the trial. Its successor is not affected.
     pub(super) fingerprint: Option<String>,
     pub(super) reason: String,
 }
@@ -68,16 +69,15 @@ impl fmt::Debug for Hsm {
 }
 
 impl Hsm {
-    /// Starts the supervisor's threads; does not wait for the HSM. One per process: PKCS#11 state is the process's.
+    /// Starts the supervisor's threads without waiting for the HSM. Start only one per process, because PKCS#11 state is per process.
     ///
     /// # Errors
-    /// `Misconfigured` for a configuration that cannot work (empty PIN, no token selector); `Unavailable` when the
-    /// system gives no threads. A module or token that is wrong or away is no error here but [`Hsm::health`].
+    /// `Misconfigured` for a configuration that cannot work (empty PIN, no token selector); `Unavailable` when a thread cannot be started. A wrong or unavailable module or token is not an error here, but is reported by [`Hsm::health`].
     pub fn start(config: HsmConfig) -> Result<Self, HsmError> {
         Self::with_seals(vec![Seal::Hsm(Box::new(config)).into()], false)
     }
 
-    /// Keys of the configuration in an HSM's place; a new cluster takes the first.
+    /// Creates a handle that uses static keys instead of an HSM. A new cluster uses the first key.
     ///
     /// # Panics
     /// Never.
@@ -93,8 +93,9 @@ impl Hsm {
         )
     }
 
-    /// All seals of a node, by priority. No two HSMs may share a library in this process: each would end the other's context.
-    /// `breaks_glass`: the node waits for the cluster's break-glass key, if it has one, instead of unsealing itself.
+    /// Starts all seals of a node, given in priority order. No two HSMs may share a library in this process, because each would finalize the other's context.
+    ///
+    /// With `is_break_glass_mode`, the node waits for the cluster's break-glass key, if there is one, instead of unsealing itself.
     ///
     /// # Errors
     /// As [`Hsm::start`].
@@ -104,7 +105,7 @@ impl Hsm {
     }
 
     pub(super) fn from_backends(mut backends: Vec<SealBackend>, is_break_glass_mode: bool) -> Self {
-        // A cluster that comes from unseal keys has no stanza to disable.
+        // A cluster that migrates from unseal keys has no stanza to disable, so add a disabled Shamir seal implicitly.
         if !backends
             .iter()
             .any(|backend| backend.location.protector_kind() == Some(KeyProtectorKind::Shares))
@@ -115,6 +116,7 @@ impl Hsm {
                 SealKeyLocation::Software(KeyProtector::Shamir(RwLock::default()).into()),
             ));
         }
+
         let state = SealHandleState {
             backends: RwLock::new(backends.into()),
             soft_keys: SoftKeys::default(),
@@ -131,8 +133,7 @@ impl Hsm {
         Self(Arc::new(state), None)
     }
 
-    /// A handle for the data that has `config`. It follows rotations, and has no keys while a restore has opened others under the
-    /// same version numbers.
+    /// Returns a handle for the data that belongs to `config`. It follows rotations, but has no keys while a restore has opened different keys under the same version numbers.
     #[must_use]
     pub fn bound_to(&self, config: &SealConfig) -> Self {
         Self(Arc::clone(&self.0), Some(Arc::new(config.clone())))
@@ -147,7 +148,7 @@ impl Hsm {
         })
     }
 
-    /// Follows the connection to the first HSM, if there is one.
+    /// Subscribes to the health of the first HSM, if there is one.
     #[must_use]
     pub fn subscribe(&self) -> Option<watch::Receiver<SealHealth>> {
         self.modules().first().map(Pkcs11Module::subscribe)
@@ -156,7 +157,7 @@ impl Hsm {
     /// Resolves when every HSM has been connected.
     pub async fn connected(&self) {
         for module in self.modules() {
-            // Fails only when the sender is gone, and this handle keeps it.
+            // Fails only when the sender is dropped, and this handle keeps it alive.
             let _ = module
                 .subscribe()
                 .wait_for(|health| *health == SealHealth::Ok)
@@ -164,7 +165,7 @@ impl Hsm {
         }
     }
 
-    /// Closes sessions, ends the context and wipes the PIN. A call that hangs is left behind rather than waited for.
+    /// Closes the sessions, finalizes the context and wipes the PIN. A hung call is abandoned.
     pub async fn shutdown(&self) {
         self.clear_operator_keys();
         self.0.soft_keys.clear();
@@ -200,7 +201,7 @@ impl Hsm {
     }
 }
 
-/// What values are wrapped and opened by.
+/// The open seal configuration, with which values are wrapped and unwrapped.
 pub(super) struct OpenedSealKeys {
     pub(super) config: SealConfig,
     pub(super) break_glass_recipient: Option<BreakGlassRecipient>,

@@ -6,21 +6,24 @@ use metrics::{counter, describe_counter, describe_histogram, histogram};
 
 use crate::blob::SealKeyUse;
 
-/// The names of the count, the errors and the time.
-type SealMetricNames = [&'static str; 3];
+struct SealMetricNames {
+    attempts: &'static str,
+    errors: &'static str,
+    time: &'static str,
+}
 
-const ENCRYPT_METRICS: SealMetricNames = [
-    "vault.seal.encrypt",
-    "vault.seal.encrypt.error",
-    "vault.seal.encrypt.time",
-];
-const DECRYPT_METRICS: SealMetricNames = [
-    "vault.seal.decrypt",
-    "vault.seal.decrypt.error",
-    "vault.seal.decrypt.time",
-];
+const ENCRYPT_METRICS: SealMetricNames = SealMetricNames {
+    attempts: "vault.seal.encrypt",
+    errors: "vault.seal.encrypt.error",
+    time: "vault.seal.encrypt.time",
+};
+const DECRYPT_METRICS: SealMetricNames = SealMetricNames {
+    attempts: "vault.seal.decrypt",
+    errors: "vault.seal.decrypt.error",
+    time: "vault.seal.decrypt.time",
+};
 
-/// Counts one operation of the seal with this name.
+/// Records one operation of the seal named `seal`.
 pub(super) fn record_operation(
     seal: &str,
     key_use: SealKeyUse,
@@ -29,10 +32,15 @@ pub(super) fn record_operation(
 ) {
     static DESCRIBED: Once = Once::new();
     DESCRIBED.call_once(|| {
-        for ([attempts, errors, time], operation) in [
+        for (names, operation) in [
             (ENCRYPT_METRICS, "encryption"),
             (DECRYPT_METRICS, "decryption"),
         ] {
+            let SealMetricNames {
+                attempts,
+                errors,
+                time,
+            } = names;
             describe_counter!(attempts, format!("Attempted {operation}s with a seal key"));
             describe_counter!(errors, format!("Failed {operation}s with a seal key"));
             describe_histogram!(
@@ -41,7 +49,12 @@ pub(super) fn record_operation(
             );
         }
     });
-    let [attempts, errors, time] = match key_use {
+
+    let SealMetricNames {
+        attempts,
+        errors,
+        time,
+    } = match key_use {
         SealKeyUse::Encrypt(_) | SealKeyUse::EncryptChunk(_) => ENCRYPT_METRICS,
         SealKeyUse::Decrypt(_) => DECRYPT_METRICS,
     };

@@ -1,8 +1,6 @@
-//! Several seals as one. A seal key has a part in each, and one handle hides which kinds they are.
+//! Combines a node's seals behind one handle, which hides their kinds. A seal key has one part in each seal.
 //!
-//! `backend` is one seal, and the place where a new kind of seal is added. The handle's methods are in `open` (finding keys, health),
-//! `wrapping` and `direct` (using them), `proof` (a wrong one), `change` (new ones), `reload` (other seals),
-//! `cold` (a snapshot's keys) and `break_glass`.
+//! `backend` is one seal, and the place where a new kind of seal is added. The handle's methods are in `open` (finding keys, health), `wrapping` and `direct` (using keys), `proof` (failed proofs), `change` (new keys), `reload` (replacing seals), `cold` (a snapshot's keys) and `break_glass`.
 
 mod attributes;
 mod backend;

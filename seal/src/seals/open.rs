@@ -1,10 +1,10 @@
 //! Opens the cluster's seal keys, and reports the health of the seals.
 //!
-//! In: a seal configuration, the key that operators' shares add up to. Out: keys that can be used, health.
+//! In: a seal configuration, and the key combined from operators' shares. Out: usable keys, health.
 //!
 //! Invariants
-//! - One part of the active key is enough to open; [`Hsm::open_missing_parts`] fetches what was away.
-//! - A cluster that has a break-glass key is not open without its recipient: nothing is ever wrapped without that slot.
+//! - Opening needs only one part of the active key. [`Hsm::open_missing_parts`] later opens the parts of seals that were unavailable.
+//! - A cluster with a break-glass key is not open until its recipient is decrypted, so nothing is ever wrapped without that slot.
 
 use std::sync::{Arc, PoisonError};
 
@@ -34,19 +34,17 @@ use crate::{
 };
 
 impl Hsm {
-    /// Pins the cluster's keys: finds each, proves it by its canary, and does so again at every reconnect. Of several seals one is enough.
+    /// Pins the cluster's keys: finds each key and proves it by its canary, now and at every reconnect. With several seals, one is enough.
     ///
-    /// A key that is not seen is looked for again in a new context (C_Finalize and C_Initialize).
+    /// A missing key is searched for again in a new context (C_Finalize and C_Initialize).
     ///
     /// # Errors
-    /// `KeyMissing`, `KeyDuplicate` or `KeyForeign` for what is under the label, `Misconfigured` when `config` breaks
-    /// its rules or needs another seal than there is, `PinRefused`, `Locked` when operators must give their key first, or
-    /// `Unavailable` or `KeyServer` when what has the key is away. What was pinned before stays pinned then.
+    /// `KeyMissing`, `KeyDuplicate` or `KeyForeign` depending on what has the label; `Misconfigured` when `config` is invalid or needs a seal that is not configured; `PinRefused`; `Locked` when operators must first submit their shares; `Unavailable` or `KeyServer` when the HSM or key service is unavailable. After an error, the previously pinned keys stay pinned.
     pub async fn open(&self, config: &SealConfig) -> Result<(), HsmError> {
         self.open_all(config, false).boxed().await
     }
 
-    /// Looks once more for the keys of `config`, which is open: one that is not the active one may have turned up.
+    /// Searches again for the keys of `config`, which is already open, because an inactive key may have appeared.
     ///
     /// # Errors
     /// As [`Hsm::open`].
@@ -54,10 +52,10 @@ impl Hsm {
         self.open_all(config, true).boxed().await
     }
 
-    /// Opens the keys of seals that were away. Costs nothing while none is missing.
+    /// Opens the keys of seals that were unavailable. Makes no calls if no key is missing.
     pub async fn open_missing_parts(&self) {
         for backend in self.backends().iter() {
-            // An HSM works by one configuration at a time. Another server may take long, and needs no turn.
+            // An HSM pins one configuration at a time. A remote key service may be slow, and does not need the lock.
             let _guard = match backend.module() {
                 Some(_) => Some(self.0.pinning_lock.lock().await),
                 None => None,
@@ -69,6 +67,7 @@ impl Hsm {
             if backend.health() != SealHealth::Ok || !config.parts().any(is_missing) {
                 continue;
             }
+
             if let Err(error) = backend
                 .open(
                     config,
@@ -80,12 +79,13 @@ impl Hsm {
                 tracing::debug!(seal = backend.name, %error, "a seal is still unavailable");
             }
         }
+
         if let Some(opened) = self.opened() {
             self.open_older_keys(&opened.config).await;
         }
     }
 
-    /// Whether the key of `version` was found, in all its seals. Never touches the HSM.
+    /// Whether the key of `version` was found in all its seals. Never calls the HSM.
     #[must_use]
     pub fn has_key(&self, version: u32) -> bool {
         let opened = self.opened();
@@ -95,7 +95,7 @@ impl Hsm {
         key.is_some_and(|key| key.parts().all(|part| self.has_part(part)))
     }
 
-    /// Names of the seals of `config` that cannot wrap now, if it has several. Never touches the HSM.
+    /// If `config` has several seals, returns the names of those that currently cannot wrap. Never calls the HSM.
     #[must_use]
     pub fn unavailable_seals<'a>(&self, config: &'a SealConfig) -> Vec<&'a str> {
         let multi_seal_key = config.active().filter(|key| !key.others.is_empty());
@@ -105,7 +105,7 @@ impl Hsm {
         unavailable.map(SealKey::seal_name).collect()
     }
 
-    /// For each seal of `config`, which is open, by name: whether it gives its part of the active key now, as it must at a start.
+    /// Tests whether each seal of `config`, which must be open, can use its part of the active key, as it must at startup. Returns the outcomes by seal name.
     pub async fn try_seals<'a>(
         &'a self,
         config: &'a SealConfig,
@@ -115,15 +115,15 @@ impl Hsm {
         names.into_iter().zip(outcomes).collect()
     }
 
-    /// Whether any of them does.
+    /// Tests whether at least one seal of `config` can use its part of the active key.
     ///
     /// # Errors
-    /// Why each does not.
+    /// The combined errors of all seals.
     pub async fn try_any_seal(&self, config: &SealConfig) -> Result<(), HsmError> {
         race::first_success(self.proofs(config)).await
     }
 
-    /// How the seal is: the best one of those that open `config`, or the worst of a new cluster's. Never touches the HSM.
+    /// Returns the best health among the seals that can open `config`. Without a configuration, returns [`Hsm::health`]. Never calls the HSM.
     #[must_use]
     pub fn health_for(&self, config: Option<&SealConfig>) -> SealHealth {
         let Some(config) = config else {
@@ -138,13 +138,13 @@ impl Hsm {
         let healths = config
             .active_parts()
             .filter_map(|part| self.part_health(part));
-        // Without any, it is for `open` to say what is missing.
+        // If no configured seal matches, report `Ok` and let `open` explain what is missing.
         healths
             .min_by_key(|health| (*health != SealHealth::Ok, *health != SealHealth::Connecting))
             .unwrap_or(SealHealth::Ok)
     }
 
-    /// How the seals of a new cluster are, which needs all of them. Never touches the HSM.
+    /// Returns the health for a new cluster, which needs all enabled seals. Never calls the HSM.
     #[must_use]
     pub fn health(&self) -> SealHealth {
         let enabled = self.enabled_backends();
@@ -160,12 +160,11 @@ impl Hsm {
             .unwrap_or(SealHealth::Ok)
     }
 
-    /// Resolves when there is what `config` needs: a logged-in context, with the cluster's keys proven if they are
-    /// known, or the operators' key. May be dropped.
+    /// Resolves when `config` can be opened: an HSM is logged in and has proved any pinned keys, or operators have submitted their key. Cancel safe.
     pub async fn ready_for(&self, config: &SealConfig) {
         loop {
             let mut state_changes = self.0.changed.subscribe();
-            // They fail only when the sender is gone, and this handle keeps it.
+            // `changed` fails only when the sender is dropped, and this handle keeps the senders alive.
             let mut changes = vec![async move { state_changes.changed().await.is_ok() }.boxed()];
             for mut health in self.modules().iter().map(Pkcs11Module::subscribe) {
                 changes.push(async move { health.changed().await.is_ok() }.boxed());
@@ -177,15 +176,17 @@ impl Hsm {
         }
     }
 
-    /// Takes the key that operators' shares add up to, if it opens the seal key of `config`, or is the break-glass key that this node
-    /// waits for; the node can be unsealed then.
+    /// Accepts the key combined from operators' shares, if it decrypts the seal key of `config` or is the break-glass key that this node waits for. The node can then be unsealed.
     ///
     /// # Errors
     /// `Rejected` when it is neither.
     pub fn unlock(&self, config: &SealConfig, key: &[u8]) -> Result<(), HsmError> {
         if self.awaits_break_glass(config).is_some() {
-            let key = Some(BreakGlassKey::derive(key)?).filter(|key| key.belongs_to(config));
-            self.set_break_glass_key(Some(key.ok_or(HsmError::Rejected)?));
+            let key = BreakGlassKey::derive(key)?;
+            if !key.belongs_to(config) {
+                return Err(HsmError::Rejected);
+            }
+            self.set_break_glass_key(Some(key));
         } else if config
             .active()
             .is_some_and(|active| protector::is_unseal_key_for(key, active))
@@ -197,7 +198,7 @@ impl Hsm {
         Ok(())
     }
 
-    /// The key that the operators have, or will have, in shares: for a seal that is opened by it, from now on.
+    /// Sets the key that a Shamir seal uses from now on. Operators hold, or will receive, shares of it.
     pub fn set_unseal_key(&self, key: &[u8]) {
         for protector in self.backends().iter().filter_map(SealBackend::protector) {
             protector.set_unseal_key(key);
@@ -205,7 +206,7 @@ impl Hsm {
         self.0.changed.send_replace(());
     }
 
-    /// Forgets the keys that operators have given; seal keys that they have opened stay open.
+    /// Wipes the keys that operators have submitted. Seal keys that those keys decrypted stay open.
     pub fn clear_operator_keys(&self) {
         for protector in self.backends().iter().filter_map(SealBackend::protector) {
             protector.clear_unseal_key();
@@ -214,8 +215,7 @@ impl Hsm {
         self.set_break_glass_key(None);
     }
 
-    /// Forgets the operators' key and all that it has opened, if the seal of `config` is opened by it. `false`: it is not, and this node
-    /// could open it again by itself.
+    /// Wipes the operators' keys and, if `config` is opened with one of them, the seal keys too. Returns `false` if it is not, in which case this node could unseal itself again.
     pub fn lock(&self, config: &SealConfig) -> bool {
         let needs_operator_key = config.active().is_some_and(SealKey::needs_unseal_keys)
             || self.has_break_glass_key(config);
@@ -244,7 +244,7 @@ impl Hsm {
             .unwrap_or_else(PoisonError::into_inner) = opened.map(Arc::new);
     }
 
-    /// The seal of this node's configuration that opens `part`.
+    /// Returns the configured seal that can use `part`.
     pub(super) fn backend_for(&self, part: &SealKey) -> Result<SealBackend, HsmError> {
         let backends = self.backends();
         let matching = backends.iter().find(|backend| backend.may_open(part));
@@ -262,7 +262,7 @@ impl Hsm {
         versions.is_ok_and(|versions| versions.contains(&part.version))
     }
 
-    /// `None`: this node has no such seal.
+    /// Returns the health of the seal that holds `part`, or `None` if this node has no such seal.
     fn part_health(&self, part: &SealKey) -> Option<SealHealth> {
         if self.0.soft_keys.get(part).is_some() {
             return Some(SealHealth::Ok);
@@ -291,7 +291,7 @@ impl Hsm {
         config: &SealConfig,
         force_search: bool,
     ) -> KeySearchOptions {
-        // A new HSM stands in the place of the one that had the active key.
+        // In break-glass mode, a new HSM may have replaced the one that held the active key.
         let allow_missing_active = self.has_break_glass_key(config);
         KeySearchOptions {
             force_search,
@@ -322,11 +322,13 @@ impl Hsm {
         config: &SealConfig,
         search: KeySearchOptions,
     ) -> Result<(), HsmError> {
-        let (backends, soft_keys) = (self.backends(), &self.0.soft_keys);
+        let backends = self.backends();
+        let soft_keys = &self.0.soft_keys;
         let is_open = search.allow_missing_active
             || config
                 .active_parts()
                 .any(|part| soft_keys.get(part).is_some());
+
         let attempts = backends
             .iter()
             .map(|backend| backend.open(config, soft_keys, search).boxed())
@@ -335,6 +337,7 @@ impl Hsm {
         if is_open || outcomes.contains(&Ok(true)) {
             return Ok(());
         }
+
         let failures = config.active_parts().map(|part| {
             let mut results = backends.iter().zip(&outcomes);
             let result = results.find(|(backend, _)| backend.may_open(part));
@@ -360,7 +363,7 @@ impl Hsm {
         let blob = BASE64
             .decode(&record.recipient)
             .or(Err(HsmError::Rejected))?;
-        // An older key may have been replaced because others have it.
+        // Accept only the active key, because an older one may have been replaced after a compromise.
         if crate::slots::wrapped_by(&blob) != config.active().map(|key| key.version) {
             return Err(HsmError::Rejected);
         }
@@ -370,7 +373,7 @@ impl Hsm {
         BreakGlassRecipient::parse(&bytes).map(Some)
     }
 
-    /// Older keys that a newer one keeps, the newest first. They may be missing: only old values need them.
+    /// Opens the older keys that are wrapped by a newer seal key, newest first. Failures are tolerated, because only old values need these keys.
     async fn open_older_keys(&self, config: &SealConfig) {
         let mut missing: Vec<_> = config.parts().filter(|part| !self.has_part(part)).collect();
         missing.sort_by_key(|part| std::cmp::Reverse(part.version));
@@ -391,7 +394,11 @@ impl Hsm {
             ) {
                 Ok(key) => self.0.soft_keys.add(part, key),
                 Err(error) => {
-                    tracing::debug!(version = part.version, %error, "an older seal key cannot be decrypted")
+                    tracing::debug!(
+                        version = part.version,
+                        %error,
+                        "an older seal key cannot be decrypted"
+                    );
                 }
             }
         }
@@ -399,14 +406,17 @@ impl Hsm {
 }
 
 pub(super) fn not_configured(part: &SealKey) -> HsmError {
-    let (kind, name) = (seal_type_name(part.protector_kind()), part.seal_name());
+    let kind = seal_type_name(part.protector_kind());
+    let name = part.seal_name();
     misconfigured(match &part.kept {
         None => format!(
-            "the cluster's seal key `{}` is in an HSM, and the configuration has no seal \"{kind}\" with the name `{name}`",
+            "the cluster's seal key `{}` is in an HSM, and the configuration has no seal \
+             \"{kind}\" with the name `{name}`",
             part.label
         ),
         Some(protected) => format!(
-            "the cluster's seal key is wrapped by the key `{}`, and the configuration has no key of that name in a seal \"{kind}\" with the name `{name}`",
+            "the cluster's seal key is wrapped by the key `{}`, and the configuration has no key \
+             of that name in a seal \"{kind}\" with the name `{name}`",
             protected.id
         ),
     })

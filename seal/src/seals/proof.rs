@@ -1,7 +1,6 @@
-//! What follows from a failed proof of the seal key: the node says so, and wraps no more values.
+//! Handles a failed proof of the seal key: the node reports it and stops wrapping values.
 //!
-//! An HSM that fails a proof refuses all calls by itself (`pkcs11/supervisor`). A failure that only the caller's unseal trial can see
-//! is recorded here.
+//! When an HSM fails a proof, its supervisor rejects all calls (`pkcs11/supervisor`). A failure that only the caller's unseal trial can detect is recorded here.
 
 use super::handle::{FailedTrial, Hsm};
 use crate::{
@@ -12,7 +11,7 @@ use crate::{
 };
 
 impl Hsm {
-    /// Why no seal of `config` has the active key, although one responds. `None` during a mere outage. Never touches the HSM.
+    /// Returns why no seal of `config` has the active key, although one responds. Returns `None` during a mere outage. Never calls the HSM.
     #[must_use]
     pub fn failed_proof(&self, config: &SealConfig) -> Option<String> {
         if let Some(reason) = self.failed_trial(config) {
@@ -27,12 +26,16 @@ impl Hsm {
                     .is_some_and(|module| module.has_failed_proof())
             })
         });
-        (has_failed && health != SealHealth::Ok).then(|| health.to_string())
+        if has_failed && health != SealHealth::Ok {
+            Some(health.to_string())
+        } else {
+            None
+        }
     }
 
-    /// Records `why` the seals of `config` respond and do not decrypt the cluster's keys; `None`: they decrypt them.
+    /// Records the `reason` why the seals of `config` respond but do not decrypt the cluster's keys. `None` clears the failure.
     ///
-    /// Until they do, no data key and no direct value is wrapped. Core parameters still are, so that the seal key can be rotated.
+    /// Until it is cleared, no data key and no direct value is wrapped. Core parameters still are, so that the seal key can be rotated.
     pub fn set_failed_trial(&self, config: &SealConfig, reason: Option<String>) {
         *lock(&self.0.failed_trial) =
             config
@@ -65,22 +68,26 @@ impl Hsm {
         }
     }
 
-    /// Refuses to wrap a value while the last conclusive unseal trial has failed.
+    /// Fails if the last conclusive unseal trial failed, so that no value is wrapped.
     pub(super) fn require_passed_trial(&self, config: &SealConfig) -> Result<(), HsmError> {
         self.failed_trial(config)
             .map_or(Ok(()), |reason| Err(unavailable(reason)))
     }
 
-    /// What a reader is told for `error` of `module`. After a failed proof nothing is known about the value, and it may be readable later.
+    /// Maps a decryption `error` of `module` to the error for the reader. After a failed proof it becomes `Unavailable`, because the value may be intact and readable later.
     pub(super) fn read_error(&self, module: &Pkcs11Module, error: HsmError) -> HsmError {
         if let HsmError::Misconfigured { why: reason } = &error
             && module.has_failed_proof()
         {
             return unavailable(reason.clone());
         }
-        let opened = self.opened().filter(|_| error == HsmError::Rejected);
-        let reason = opened.and_then(|opened| self.failed_trial(&opened.config));
-        reason.map_or(error, unavailable)
+        if error == HsmError::Rejected
+            && let Some(opened) = self.opened()
+            && let Some(reason) = self.failed_trial(&opened.config)
+        {
+            return unavailable(reason);
+        }
+        error
     }
 
     fn failed_trial(&self, config: &SealConfig) -> Option<String> {

@@ -1,6 +1,6 @@
-//! Asks several seals, so that one that hangs blocks no request.
+//! Calls several seals concurrently, so that one hung seal does not block a request.
 //!
-//! Every attempt has a deadline of its own, and may be dropped.
+//! Every attempt has its own deadline, and is cancel safe.
 
 use std::time::Duration;
 
@@ -9,19 +9,20 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::error::{HsmError, unavailable};
 
-/// How long a seal is waited for before the next one is asked as well.
+/// How long to wait for a seal before also trying the next one.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);
-/// How long the others are waited for once one has done what is needed.
+/// How long to wait for the remaining seals once one has returned a sufficient result.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
-/// What one seal is asked.
+/// A call to one seal.
 pub(super) type SealAttempt<'a, T> = BoxFuture<'a, Result<T, HsmError>>;
 
-/// The first success of `attempts`, which are by the names of their seals and are begun in their order.
+/// Returns the first success among `attempts`, which are paired with their seals' names and are started in order.
 pub(super) async fn first_success<T>(
     attempts: Vec<(&str, SealAttempt<'_, T>)>,
 ) -> Result<T, HsmError> {
-    let (mut waiting, mut running) = (attempts.into_iter(), FuturesUnordered::new());
+    let mut waiting = attempts.into_iter();
+    let mut running = FuturesUnordered::new();
     let mut failures = Vec::new();
     loop {
         if let Some((name, attempt)) = waiting.next() {
@@ -36,18 +37,24 @@ pub(super) async fn first_success<T>(
     }
 }
 
-/// The outcomes of all `attempts`, in their order. Once one `suffices`, or from the start if none `is_needed`, the rest have [`GRACE_PERIOD`].
+/// Returns the outcomes of all `attempts`, in order. Once a result `is_sufficient`, or from the start if `needs_success` is false, the remaining attempts have [`GRACE_PERIOD`] to finish before they count as `Timeout`.
 pub(super) async fn collect_outcomes<T>(
     attempts: Vec<SealAttempt<'_, T>>,
     needs_success: bool,
     is_sufficient: impl Fn(&T) -> bool,
 ) -> Vec<Result<T, HsmError>> {
-    let (mut outcomes, mut running) = (Vec::new(), FuturesUnordered::new());
+    let mut outcomes = Vec::new();
+    let mut running = FuturesUnordered::new();
     for (index, attempt) in attempts.into_iter().enumerate() {
         outcomes.push(Err(HsmError::Timeout));
         running.push(attempt.map(move |outcome| (index, outcome)));
     }
-    let mut deadline = (!needs_success).then(|| Instant::now() + GRACE_PERIOD);
+
+    let mut deadline = if needs_success {
+        None
+    } else {
+        Some(Instant::now() + GRACE_PERIOD)
+    };
     loop {
         let next = match deadline {
             Some(deadline) => timeout_at(deadline, running.next()).await.unwrap_or(None),
@@ -65,7 +72,7 @@ pub(super) async fn collect_outcomes<T>(
     }
 }
 
-/// One error for those of several seals. A value is damaged only if all say so: one that is away might open it.
+/// Combines the errors of several seals. A value counts as damaged only if all seals reject it, because an unavailable seal might decrypt it.
 pub(super) fn combine_errors(failures: &[(&str, HsmError)]) -> HsmError {
     match failures {
         [(_, single)] => single.clone(),
@@ -80,7 +87,7 @@ pub(super) fn combine_errors(failures: &[(&str, HsmError)]) -> HsmError {
     }
 }
 
-/// For people.
+/// Formats the errors of several seals for operators.
 pub(super) fn describe_failures(failures: &[(&str, HsmError)]) -> String {
     let messages = failures
         .iter()

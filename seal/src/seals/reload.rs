@@ -1,11 +1,11 @@
 //! Replacing a node's seals while it runs.
 //!
-//! In: the seals of a configuration that was read again. Out: the handle uses all of them, or stays as it was.
+//! In: the seals of a reloaded configuration. Out: the handle uses all of them, or is unchanged.
 //!
 //! Invariants
 //! - A new or changed seal is used only after it has logged in and opened its part of the active key. The old one serves until then.
-//! - A new or changed HSM runs in a helper process. In this one its library may be logged in already, and would accept any PIN.
-//! - A node whose keys are open never changes to seals of which none could unseal it.
+//! - A new or changed HSM runs in a helper process. In this process its library may already be logged in, and would accept any PIN.
+//! - A node whose keys are open never switches to a set of seals that could not unseal it.
 
 use std::{
     sync::{Arc, PoisonError, atomic::Ordering},
@@ -24,20 +24,20 @@ use crate::{
     error::{HsmError, SealHealth, misconfigured},
 };
 
-/// For a new HSM to log in.
+/// How long a new HSM may take to log in.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-/// For calls in flight at an HSM that was replaced.
+/// How long calls in flight to a replaced HSM have to finish.
 const DRAIN_DELAY: Duration = Duration::from_secs(2);
 
 impl Hsm {
-    /// Uses `seals` from now on, which are by priority. Those named in `unchanged` keep their connection. One call at a time, and not to or
-    /// from unseal keys.
+    /// Switches to `seals`, given in priority order. Seals named in `unchanged` keep their connection. Calls must not overlap, and must not switch to or from unseal keys.
     ///
     /// # Errors
-    /// Nothing has changed then: a new seal does not work, none opens the active key, or an HSM has no helper.
+    /// If a new seal does not work, no seal can use the active key, or an HSM has no helper process. Nothing changes in that case.
     pub async fn reload(&self, seals: Vec<NamedSeal>, unchanged: &[&str]) -> Result<(), HsmError> {
         let old_backends = self.backends();
-        let (mut new_backends, mut started) = (Vec::new(), Vec::new());
+        let mut new_backends = Vec::new();
+        let mut started = Vec::new();
         for seal in seals {
             let existing = old_backends.iter().find(|old| {
                 seal.name.as_ref() == Some(&old.name) && unchanged.contains(&old.name.as_str())
@@ -55,10 +55,12 @@ impl Hsm {
             backend.disabled = disabled;
             new_backends.push(backend);
         }
-        // They have no stanza, and hold the key that operators have given.
+
+        // Keep the existing Shamir seal, which has no stanza and holds the key that operators submitted.
         new_backends.retain(|backend| !is_shamir(backend));
         new_backends.extend(old_backends.iter().filter(|old| is_shamir(old)).cloned());
         self.switch_backends(new_backends, &started).await?;
+
         let replaced = old_backends
             .iter()
             .filter(|old| !unchanged.contains(&old.name.as_str()));
@@ -81,6 +83,7 @@ impl Hsm {
                 .await
                 .map_err(|error| backend_error(backend, error))?;
         }
+
         let _guard = self.0.pinning_lock.lock().await;
         if let Some(opened) = self.opened() {
             for backend in started {
@@ -89,7 +92,8 @@ impl Hsm {
             }
             require_unsealable(&new_backends, &opened.config).await?;
         }
-        // Operators have agreed to the seals that were configured then.
+
+        // The operators' consent applied only to the previously configured seals.
         self.0.is_migration_allowed.store(false, Ordering::Relaxed);
         *self
             .0
@@ -134,7 +138,7 @@ async fn wait_until_connected(backend: &SealBackend) -> Result<(), HsmError> {
         let mut health = module.subscribe();
         let settled = health
             .wait_for(|health| !matches!(health, SealHealth::Connecting | SealHealth::Down { .. }));
-        // After a time-out, health says why.
+        // After a timeout, the health gives the reason.
         let _ = tokio::time::timeout(CONNECT_TIMEOUT, settled).await;
     }
     backend.health().call_error().map_or(Ok(()), Err)
@@ -149,7 +153,8 @@ async fn require_unsealable(backends: &[SealBackend], config: &SealConfig) -> Re
     }
     if proofs.is_empty() {
         return Err(misconfigured(
-            "none of these seals has the cluster's key; keep the old stanza, with disabled = true to migrate from it",
+            "none of these seals has the cluster's key; keep the old stanza, with disabled = true \
+             to migrate from it",
         ));
     }
     race::first_success(proofs).await

@@ -1,11 +1,11 @@
-//! What is stored, wrapped by the seal key, of the key that operators have in shares.
+//! The stored record of the key that operators hold in shares. The record is wrapped by the seal key.
 //!
 //! ```text
 //! key 32               a recovery key, or a cluster's first unseal key
 //! 1 u8 | digest 32     an unseal key that has replaced another
 //! ```
 //!
-//! Invariant: a new unseal key is stored nowhere. Old unseal keys open the seal key, and would lead to the new one and to all that it keeps.
+//! Invariant: a new unseal key is never stored. Old unseal keys decrypt the seal key, and would thus reveal the new unseal key and everything that it protects.
 
 use super::{backend::SealBackend, handle::Hsm};
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
 
 const DIGEST_TAG: u8 = 1;
 
-/// What to store of `key`, which replaces the shared key of the cluster that has `config`.
+/// Returns the record to store for `key`, which replaces the recovery or unseal key of the cluster that has `config`.
 #[must_use]
 pub fn record(config: &SealConfig, key: &[u8]) -> SecretBytes {
     if config.active().is_some_and(SealKey::needs_unseal_keys) {
@@ -32,7 +32,7 @@ pub fn record(config: &SealConfig, key: &[u8]) -> SecretBytes {
     }
 }
 
-/// Whether `record` is that of `key`, in constant time.
+/// Whether `record` is the record of `key`. Compares in constant time.
 #[must_use]
 pub fn matches(record: &[u8], key: &[u8]) -> bool {
     match as_digest(record) {
@@ -42,7 +42,7 @@ pub fn matches(record: &[u8], key: &[u8]) -> bool {
 }
 
 impl Hsm {
-    /// As [`Hsm::set_unseal_key`] with the key of `record`. `false`: only operators have it, and they have not given it to this node.
+    /// Calls [`Hsm::set_unseal_key`] with the key in `record`. If `record` holds only a digest, instead returns whether operators have already submitted that key to this node.
     #[must_use]
     pub fn restore_unseal_key(&self, record: &[u8]) -> bool {
         let Some(expected_digest) = as_digest(record) else {
@@ -55,7 +55,7 @@ impl Hsm {
             .any(|protector| protector.has_unseal_key(expected_digest))
     }
 
-    /// Whether `config` has other unseal keys than this node was given.
+    /// Whether `config` needs unseal keys that have not been submitted to this node.
     #[must_use]
     pub fn lacks_unseal_key(&self, config: &SealConfig) -> bool {
         config.active_parts().any(|part| {

@@ -1,10 +1,9 @@
-//! Wrapping by a seal key, and opening: by every seal that has a part in it, and by the first that answers.
+//! Wraps values with every seal that has a part in the seal key, and unwraps them with the first seal that responds.
 //!
-//! In: plaintext or a data key. Out: blobs of `envelope` if one key opens them, of `slots` if several do; and back.
+//! In: plaintext or a data key. Out: a blob in the format of `envelope` if one key can decrypt it, or of `slots` if several can. Unwrapping reverses this.
 //!
 //! Invariants
-//! - What a node needs to unseal is wrapped by all seals or not at all. Anything else is wrapped by those that answer, and says so
-//!   ([`is_partial`](crate::wrap::is_partial)).
+//! - Data that a node needs to unseal is wrapped by all seals or not at all. Other data is wrapped by the seals that respond, and shows whether any is missing ([`is_partial`](crate::wrap::is_partial)).
 
 use std::{sync::Arc, time::Instant};
 
@@ -24,10 +23,10 @@ use crate::{
     slots::{self, SlottedBlob},
 };
 
-/// What a data key in a slot is bound to.
+/// The path to which a data key in a slot is bound.
 const DATA_KEY_PATH: &str = "core/data-key";
 
-/// Which seals must have wrapped.
+/// Which seals must wrap a value for the operation to succeed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WrapRequirement {
     All,
@@ -35,19 +34,19 @@ enum WrapRequirement {
 }
 
 impl Hsm {
-    /// Encrypts a core parameter in the HSM, bound to `path`, under the active key, by all its seals. Output: a self-describing blob.
+    /// Encrypts a core parameter, bound to `path`, with every seal of the active key. Returns a self-describing blob.
     ///
     /// # Errors
-    /// `Misconfigured` before [`Hsm::decrypt`]; else as any call: `Unavailable`, `Timeout`, `Overloaded`, `PinRefused`.
+    /// `Misconfigured` before [`Hsm::open`]; otherwise as any HSM call: `Unavailable`, `Timeout`, `Overloaded`, `PinRefused`.
     pub async fn wrap_core(&self, path: &str, plaintext: &[u8]) -> Result<Vec<u8>, HsmError> {
         self.wrap_whole(None, WrapRequirement::All, path, plaintext)
             .await
     }
 
-    /// As [`Hsm::wrap_core`] by the seals that answer: for what is short-lived, or is wrapped anew when the others are back.
+    /// Like [`Hsm::wrap_core`], but only with the seals that respond. For values that are short-lived, or are rewrapped when the other seals recover.
     ///
     /// # Errors
-    /// As [`Hsm::wrap_core`], if none does.
+    /// As [`Hsm::wrap_core`], if no seal succeeds.
     pub async fn wrap_core_by_any(
         &self,
         path: &str,
@@ -57,7 +56,7 @@ impl Hsm {
             .await
     }
 
-    /// As [`Hsm::wrap_core_by_any`] with the key of `version`, which need not be the active one any more.
+    /// Like [`Hsm::wrap_core_by_any`], but with the key of `version`, which may no longer be active.
     ///
     /// # Errors
     /// As [`Hsm::wrap_core_by_any`], and `KeyUnknown`.
@@ -71,7 +70,7 @@ impl Hsm {
             .await
     }
 
-    /// As [`Hsm::wrap_core`] by the key of `version`, which need not be the active one yet.
+    /// Like [`Hsm::wrap_core`], but with the key of `version`, which may not be active yet.
     ///
     /// # Errors
     /// As [`Hsm::wrap_core`], and `KeyUnknown`.
@@ -85,17 +84,16 @@ impl Hsm {
             .await
     }
 
-    /// Opens what [`Hsm::wrap_core`] gave for the same `path`.
+    /// Decrypts the output of [`Hsm::wrap_core`] for the same `path`.
     ///
     /// # Errors
-    /// `Rejected` when the blob is damaged, was moved, or comes from another HSM key; `KeyUnknown` when the pinned
-    /// configuration lacks its key version; else as any call.
+    /// `Rejected` when the blob is damaged, was moved, or comes from another HSM key; `KeyUnknown` when the pinned configuration lacks its key version; otherwise as any HSM call.
     pub async fn unwrap_core(&self, path: &str, blob: &[u8]) -> Result<SecretBytes, HsmError> {
         self.unwrap_core_with_config(&self.opened_for(blob)?.config, path, blob)
             .await
     }
 
-    /// Wraps a data key: everything of an envelope before its nonce.
+    /// Wraps a data key. Returns the part of an envelope that precedes the nonce.
     pub(crate) async fn wrap_dek(&self, dek: Arc<DataKey>) -> Result<Vec<u8>, HsmError> {
         let opened = self.opened().ok_or_else(keys_not_loaded)?;
         self.require_passed_trial(&opened.config)?;
@@ -112,7 +110,7 @@ impl Hsm {
         .await
     }
 
-    /// Opens the data key of an envelope.
+    /// Unwraps the data key of an envelope.
     pub(crate) async fn unwrap_dek(&self, envelope: &[u8]) -> Result<DataKey, HsmError> {
         let opened = self.opened_for(envelope)?;
         if let Some(slots) = slots::parse(envelope) {
@@ -121,16 +119,17 @@ impl Hsm {
                 .await?;
             return DataKey::from_bytes(&bytes).ok_or(HsmError::Rejected);
         }
-        let parsed =
-            envelope::parse(envelope).filter(|_| !self.has_break_glass_key(&opened.config));
-        let Some(SealBlob::Enveloped(envelope)) = parsed else {
+
+        // As in `unwrap_core_with_config`, break-glass mode decrypts only the break-glass slot.
+        if self.has_break_glass_key(&opened.config) {
+            return Err(HsmError::Rejected);
+        }
+        let Some(SealBlob::Enveloped(envelope)) = envelope::parse(envelope) else {
             return Err(HsmError::Rejected);
         };
         let header = envelope.header;
-        let (aad_prefix, wrapped) = (
-            envelope.aad_prefix.to_vec(),
-            envelope.wrapped_dek.to_owned(),
-        );
+        let aad_prefix = envelope.aad_prefix.to_vec();
+        let wrapped = envelope.wrapped_dek.to_owned();
         self.with_key(
             opened.key(Some(header.key_version))?,
             SealKeyUse::Decrypt,
@@ -150,7 +149,8 @@ impl Hsm {
         {
             return self.unwrap_slots(config, path, &slots).await;
         }
-        // Its record is in the clear: a key that somebody has put there must not get him what only a seal opens.
+
+        // The break-glass record is plaintext. An attacker who plants their own key there must not obtain data that only a seal decrypts.
         if self.has_break_glass_key(config) {
             return Err(HsmError::Rejected);
         }
@@ -204,6 +204,7 @@ impl Hsm {
             .collect();
         let outcomes =
             race::collect_outcomes(attempts, true, |_| required == WrapRequirement::Any).await;
+
         let results = key.parts().zip(&outcomes);
         let failures = results.filter_map(|(part, outcome)| {
             Some((part.seal_name(), outcome.as_ref().err()?.clone()))
@@ -218,6 +219,7 @@ impl Hsm {
                 "keys can be replaced only while all seals are available: {reason}"
             )));
         }
+
         let break_glass = match &opened.break_glass_recipient {
             Some(recipient) => recipient.encrypt(key.version, path, plaintext)?,
             None => Vec::new(),
@@ -256,7 +258,7 @@ impl Hsm {
         race::first_success(attempts).await
     }
 
-    /// The slots that are not empty, with their parts of `key`, by this node's priorities, which need not be those of the record.
+    /// Returns the filled slots with their parts of `key`, in this node's priority order, which may differ from the recorded order.
     pub(super) fn filled_slots<'k, 's>(
         &self,
         key: &'k SealKey,
@@ -278,7 +280,8 @@ impl Hsm {
         path: &str,
         plaintext: &[u8],
     ) -> race::SealAttempt<'a, Vec<u8>> {
-        let (path, plaintext) = (path.to_owned(), SecretBytes::from(plaintext.to_vec()));
+        let path = path.to_owned();
+        let plaintext = SecretBytes::from(plaintext.to_vec());
         self.with_key(part, SealKeyUse::Encrypt, move |key| {
             blob::encrypt_core(key, &path, &plaintext)
         })
@@ -291,7 +294,8 @@ impl Hsm {
         path: &str,
         blob: &[u8],
     ) -> race::SealAttempt<'a, SecretBytes> {
-        let (path, blob) = (path.to_owned(), blob.to_vec());
+        let path = path.to_owned();
+        let blob = blob.to_vec();
         self.with_key(part, SealKeyUse::Decrypt, move |key| {
             let parsed = envelope::parse(&blob).ok_or(HsmError::Rejected)?;
             blob::decrypt_core(key, &path, &parsed)
@@ -299,7 +303,7 @@ impl Hsm {
         .boxed()
     }
 
-    /// Has `work` done with one seal's part of a key.
+    /// Runs `work` with one seal's part of a key, and records the operation's metrics.
     pub(super) async fn with_key<T, F>(
         &self,
         part: &SealKey,
@@ -323,7 +327,7 @@ impl Hsm {
             let call = async {
                 let backend = self.backend_for(part)?;
                 let outcome = backend.module_for(part)?.with_key(key_use, work).await;
-                // A worker finds the key by its version, which a restore may have given to another key while the call was queued.
+                // Check again that `part` is pinned: a worker finds the key by its version, which a restore may have reassigned while the call was queued.
                 let module = backend.module_for(part)?;
                 outcome.map_err(|error| match key_use {
                     SealKeyUse::Decrypt(_) => self.read_error(module, error),
@@ -332,6 +336,7 @@ impl Hsm {
             };
             call.await
         };
+
         measure::record_operation(
             part.seal_name(),
             key_use,
@@ -343,7 +348,7 @@ impl Hsm {
 }
 
 impl OpenedSealKeys {
-    /// The key of `version`, or the active one.
+    /// Returns the key of `version`, or the active key for `None`.
     fn key(&self, version: Option<u32>) -> Result<&SealKey, HsmError> {
         match version {
             Some(version) => self

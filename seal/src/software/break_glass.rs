@@ -1,11 +1,9 @@
-//! The break-glass key: it opens everything that the seal keys do, and exists only in operators' shares.
+//! The break-glass key, which decrypts everything that the seal keys do, and exists only as operators' shares.
 //!
-//! Nodes encrypt for it without being able to decrypt. They have its [`BreakGlassRecipient`]: an X25519 public key and a pre-shared key, both
-//! derived from it. A slot is `ephemeral public key 32 | core blob`, under HMAC-SHA256(pre-shared key; shared secret, both public keys).
+//! Nodes can encrypt for it but cannot decrypt. They hold its [`BreakGlassRecipient`]: an X25519 public key and a pre-shared key, both derived from it. A slot is `ephemeral public key 32 | core blob`, encrypted under HMAC-SHA256(pre-shared key; shared secret, both public keys).
 //!
 //! Invariants
-//! - The recipient is stored wrapped by the seal key. Who has only a disk can neither put his own in its place, nor forge a slot, nor
-//!   open one by breaking X25519.
+//! - The recipient is stored wrapped by the seal key. An attacker who has only a disk cannot substitute their own recipient, forge a slot, or decrypt one by breaking X25519.
 
 use std::sync::Arc;
 
@@ -22,14 +20,14 @@ use crate::{
     secret::{SecretBytes, random_array},
 };
 
-/// What it takes to encrypt for the break-glass key.
+/// The keys needed to encrypt for the break-glass key.
 #[derive(Clone)]
 pub(crate) struct BreakGlassRecipient {
     public_key: [u8; 32],
     pre_shared_key: Zeroizing<[u8; 32]>,
 }
 
-/// What the shares add up to, ready for use. Wiped on drop.
+/// The keys derived from the combined break-glass shares. Wiped on drop.
 pub(crate) struct BreakGlassKey {
     private_key: Zeroizing<[u8; 32]>,
     pub(crate) recipient: BreakGlassRecipient,
@@ -58,7 +56,7 @@ impl BreakGlassKey {
             .is_some_and(|record| record.fingerprint == self.fingerprint)
     }
 
-    /// Opens what [`BreakGlassRecipient::encrypt`] gave for the same `version` and `path`.
+    /// Decrypts the output of [`BreakGlassRecipient::encrypt`] for the same `version` and `path`.
     pub(crate) fn decrypt(
         &self,
         version: u32,
@@ -90,7 +88,7 @@ impl BreakGlassRecipient {
             .into()
     }
 
-    /// The break-glass slot of a value that the seal key of `version` wraps.
+    /// Returns the break-glass slot of a value that the seal key of `version` wraps.
     pub(crate) fn encrypt(
         &self,
         version: u32,

@@ -1,4 +1,4 @@
-//! An AES-256-GCM key in memory, which makes the same blobs as one in an HSM.
+//! An AES-256-GCM key in memory, which produces the same blobs as one in an HSM.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::{
     secret::SecretBytes,
 };
 
-/// A key by its version in the seal configuration. Wiped when the last copy is dropped.
+/// A software key with its version in the seal configuration. Wiped when the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct SoftKey {
     pub(crate) version: u32,

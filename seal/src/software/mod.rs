@@ -1,5 +1,4 @@
-//! Seal keys without an HSM: unsealed nodes have them in memory (`soft`), and on disk Shamir shares, a static key or a remote service
-//! protect them (`keeper`).
+//! Seal keys without an HSM. Unsealed nodes hold them in memory (`soft`); on disk they are protected by Shamir shares, a static key or a remote service (`protector`).
 
 pub(crate) mod break_glass;
 pub(crate) mod key;

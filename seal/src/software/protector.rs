@@ -1,11 +1,10 @@
-//! What protects a seal key that no HSM holds, while it is not in any node's memory.
+//! Protects a software seal key at rest.
 //!
-//! In: a seal key, or what is on record of one. Out: the key encrypted, or itself. To keep the key in another way is therefore one
-//! small change on record, and nothing that was sealed by it has to be touched.
+//! In: a seal key, or its record. Out: the encrypted key, or the decrypted one. Changing the protector therefore changes only the key's record, and nothing that the key encrypted has to be rewrapped.
 //!
 //! Invariants
-//! - What a keeper encrypts is bound to its purpose; who opens it checks the canary as well.
-//! - The key that operators have in shares is taken only if it opens the cluster's seal key.
+//! - A protector's ciphertext is bound to its purpose. After decrypting a key, the caller also checks its canary.
+//! - The key from operators' shares is accepted only if it decrypts the cluster's seal key.
 
 use std::{
     fmt,
@@ -26,7 +25,7 @@ use crate::{
     secret::SecretBytes,
 };
 
-/// What a kept key is bound to.
+/// The path to which an encrypted seal key is bound.
 pub(crate) const PROTECTED_KEY_PATH: &str = "core/seal-key";
 
 /// A 256-bit key and the name that the operator has given to it. Wiped on drop.
@@ -38,26 +37,26 @@ pub struct StaticKey {
 type SharedKeyBytes = Arc<Zeroizing<[u8; 32]>>;
 
 impl StaticKey {
-    /// The key that is called `id` for good.
+    /// Creates a key with the permanent name `id`.
     #[must_use]
     pub fn new(id: String, key: Zeroizing<[u8; 32]>) -> Self {
         let key = Arc::new(key);
         Self { id, key }
     }
 
-    /// Its name.
+    /// Returns the key's name.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// The key itself, to open a snapshot that OpenBao has sealed with it.
+    /// Returns the raw key, for decrypting a snapshot that OpenBao sealed with it.
     #[must_use]
     pub fn reveal(&self) -> &[u8] {
         self.key.as_slice()
     }
 
-    /// Whether both are the same key, whatever they are called.
+    /// Whether both have the same key material, regardless of their names.
     #[must_use]
     pub fn is_same_key(&self, other: &Self) -> bool {
         crate::constant_time_eq(self.key.as_slice(), other.key.as_slice())
@@ -78,30 +77,30 @@ impl fmt::Debug for StaticKey {
     }
 }
 
-/// A key on another server, which encrypts and decrypts by it and does not give it away.
+/// A key in a remote service, which encrypts and decrypts with it and never reveals it.
 #[async_trait]
 pub trait RemoteKey: Send + Sync + 'static {
-    /// The service that has it.
+    /// The kind of service that holds the key.
     fn kind(&self) -> KeyProtectorKind {
         KeyProtectorKind::Remote
     }
 
-    /// What the configuration calls it, for records and people. Not secret, and the same on every node.
+    /// The key's configured name, for records and messages. Not secret, and the same on every node.
     fn name(&self) -> String;
 
     /// Encrypts a short secret. Takes a bounded time.
     ///
     /// # Errors
-    /// `KeyServer` when the server does not do it.
+    /// `KeyServer` if the request to the service fails.
     async fn encrypt(&self, plaintext: &[u8]) -> Result<String, HsmError>;
 
-    /// Decrypts what [`RemoteKey::encrypt`] gave. Takes a bounded time.
+    /// Decrypts the output of [`RemoteKey::encrypt`]. Takes a bounded time.
     ///
     /// # Errors
-    /// `KeyServer` when the server does not do it.
+    /// `KeyServer` if the request to the service fails.
     async fn decrypt(&self, ciphertext: &str) -> Result<SecretBytes, HsmError>;
 
-    /// As [`RemoteKey::encrypt`], and says which key the service has used.
+    /// Like [`RemoteKey::encrypt`], but also returns which key the service used.
     ///
     /// # Errors
     /// As [`RemoteKey::encrypt`].
@@ -112,7 +111,7 @@ pub trait RemoteKey: Send + Sync + 'static {
         })
     }
 
-    /// Decrypts what [`RemoteKey::encrypt_keyed`] returned, in a cloud also under an earlier configuration. `encrypted` is not authenticated.
+    /// Decrypts the output of [`RemoteKey::encrypt_keyed`]. A cloud service also decrypts output from an earlier configuration. `encrypted` is not authenticated.
     ///
     /// # Errors
     /// As [`RemoteKey::decrypt`].
@@ -121,20 +120,20 @@ pub trait RemoteKey: Send + Sync + 'static {
     }
 }
 
-/// What a [`RemoteKey`] has encrypted.
+/// The output of a [`RemoteKey`] encryption.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteCiphertext {
     /// The key that was used. In a cloud this is never an alias, and includes the version if an operator can disable one.
     pub key: String,
-    /// As the service returned it.
+    /// The ciphertext, as the service returned it.
     pub ciphertext: String,
 }
 
-/// See the module's description.
+/// Encrypts and decrypts the software seal keys of one seal.
 pub(crate) enum KeyProtector {
-    /// Keys of the configuration; the first one is for what is made from now on.
+    /// Static keys from the configuration. The first one is used for new encryptions.
     Static(Vec<Arc<StaticKey>>),
-    /// A key that the operators have in shares; `None` until enough of them have come.
+    /// The wrapping key derived from operators' shares, or `None` until enough shares have been submitted.
     Shamir(RwLock<Option<SharedKeyBytes>>),
     /// A key on another server.
     Remote(Arc<dyn RemoteKey>),
@@ -149,7 +148,7 @@ impl KeyProtector {
         }
     }
 
-    /// The key that it keeps others by from now on.
+    /// Returns the name of the key that is used for new encryptions. Empty for a Shamir seal.
     pub(crate) fn current_key_id(&self) -> Result<String, HsmError> {
         match self {
             Self::Static(keys) => current_static_key(keys).map(|key| key.id.clone()),
@@ -158,7 +157,7 @@ impl KeyProtector {
         }
     }
 
-    /// Whether it may have the key that `kept` is encrypted by.
+    /// Whether this protector may have the key that encrypted `protected`.
     pub(crate) fn may_open(&self, protected: &ProtectedSealKey) -> bool {
         self.kind() == protected.by
             && match self {
@@ -169,7 +168,7 @@ impl KeyProtector {
             }
     }
 
-    /// Encrypts `key`.
+    /// Encrypts `key` for storage in its record.
     pub(crate) async fn encrypt_key(&self, key: &SoftKey) -> Result<ProtectedSealKey, HsmError> {
         let name = self.current_key_id()?;
         let (id, blob) = match self {
@@ -194,7 +193,7 @@ impl KeyProtector {
         })
     }
 
-    /// The key of `record`. Whether it is the right one, its canary tells.
+    /// Decrypts the key of `record`. The caller must verify it by its canary.
     pub(crate) async fn decrypt_key(
         &self,
         record: &SealKey,
@@ -209,7 +208,7 @@ impl KeyProtector {
                     protected,
                 )
             }
-            // The key that operators have given may have been replaced since.
+            // The key that operators submitted may have been replaced by a rekey since.
             Self::Shamir(unseal_key) => {
                 decrypt_seal_key(&require_unseal_key(unseal_key)?, record.version, protected)
                     .or(Err(HsmError::Locked))
@@ -224,7 +223,7 @@ impl KeyProtector {
         }
     }
 
-    /// Takes the key that the operators' shares add up to.
+    /// Sets the key combined from operators' shares. Does nothing unless this is a Shamir protector.
     pub(crate) fn set_unseal_key(&self, key: &[u8]) {
         if let Self::Shamir(unseal_key) = self {
             let derived = Arc::new(derive_wrapping_key(key));
@@ -232,7 +231,7 @@ impl KeyProtector {
         }
     }
 
-    /// Whether it was given the key of that [`wrapping_key_digest`].
+    /// Whether the submitted unseal key has this [`wrapping_key_digest`].
     pub(crate) fn has_unseal_key(&self, expected_digest: &[u8]) -> bool {
         let Self::Shamir(unseal_key) = self else {
             return false;
@@ -242,14 +241,14 @@ impl KeyProtector {
         })
     }
 
-    /// Forgets the operators' key.
+    /// Wipes the unseal key.
     pub(crate) fn clear_unseal_key(&self) {
         if let Self::Shamir(unseal_key) = self {
             *unseal_key.write().unwrap_or_else(PoisonError::into_inner) = None;
         }
     }
 
-    /// Whether operators must do something before it opens `kept`, the key of `version`.
+    /// Whether operators must submit unseal keys before `protected`, the key of `version`, can be decrypted.
     pub(crate) fn is_locked(&self, version: u32, protected: &ProtectedSealKey) -> bool {
         match self {
             Self::Shamir(unseal_key) => require_unseal_key(unseal_key)
@@ -260,7 +259,7 @@ impl KeyProtector {
     }
 }
 
-/// Whether `key`, which operators' shares add up to, opens what is on record.
+/// Whether `key`, combined from operators' shares, decrypts the seal key of `record`.
 pub(crate) fn is_unseal_key_for(key: &[u8], record: &SealKey) -> bool {
     let wrapping_key = Arc::new(derive_wrapping_key(key));
     let protected = record.kept.as_ref();
@@ -270,7 +269,7 @@ pub(crate) fn is_unseal_key_for(key: &[u8], record: &SealKey) -> bool {
     decrypted.is_some_and(|key| blob::decrypts_canary(&key, record).unwrap_or(false))
 }
 
-/// Encrypts `known` by `key`, which operators have in shares.
+/// Encrypts `seal_key` with the unseal key `key`.
 pub(crate) fn encrypt_with_unseal_key(
     seal_key: &SoftKey,
     key: &[u8],
@@ -317,12 +316,12 @@ fn require_unseal_key(
     unseal_key.clone().ok_or(HsmError::Locked)
 }
 
-/// The operators' key also authorises; what encrypts is another one, made of it.
+/// Derives the key that encrypts the seal key. The operators' key also authorizes operations, so it is not used for encryption directly.
 pub(crate) fn derive_wrapping_key(key: &[u8]) -> Zeroizing<[u8; 32]> {
     Zeroizing::new(hmac_sha256(key, &[b"strongroom-unseal-key/1"]))
 }
 
-/// Of a key as its keeper holds it.
+/// Returns a digest that identifies a key from [`derive_wrapping_key`].
 pub(crate) fn wrapping_key_digest(wrapping_key: &[u8; 32]) -> [u8; 32] {
     hmac_sha256(wrapping_key, &[b"strongroom-unseal-key-digest/1"])
 }

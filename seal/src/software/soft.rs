@@ -1,11 +1,10 @@
-//! Seal keys that no HSM holds: unsealed nodes have them in memory.
+//! Software seal keys, which unsealed nodes hold in memory.
 //!
-//! Does by itself what a module does with an AES-GCM key, and makes the same blobs. What protects the key on disk is a
-//! [`KeyProtector`].
+//! They behave like an AES-GCM key in an HSM, and produce the same blobs. A [`KeyProtector`] protects each key on disk.
 //!
 //! Invariants
-//! - A key is known by its canary, never by its id alone.
-//! - Keys are wiped on drop and in no message.
+//! - A key is identified by its canary, never by its ID alone.
+//! - Keys are wiped on drop and never appear in a message.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -22,12 +21,12 @@ use crate::{
     secret::random_array,
 };
 
-/// The keys that are open, by the fingerprints of their records.
+/// The decrypted keys, each with the fingerprint of its record.
 #[derive(Default)]
 pub(crate) struct SoftKeys(RwLock<Vec<(Option<String>, SoftKey)>>);
 
 impl SoftKeys {
-    /// Has `keeper` open `own`, which are its keys. Only the active one must open.
+    /// Decrypts the keys of `config`, which all belong to `protector`. Only a failure of the active key is an error.
     pub(crate) async fn open(
         &self,
         protector: &KeyProtector,
@@ -42,14 +41,18 @@ impl SoftKeys {
                 Ok(key) => self.add(record, key),
                 Err(error) if record.state == SealKeyState::Active => outcome = Err(error),
                 Err(error) => {
-                    tracing::debug!(version = record.version, %error, "an inactive seal key cannot be decrypted")
+                    tracing::debug!(
+                        version = record.version,
+                        %error,
+                        "an inactive seal key cannot be decrypted"
+                    );
                 }
             }
         }
         outcome
     }
 
-    /// The key of `record`, if it is in use already: it may be kept in another way since.
+    /// Returns the key of `record` if it is in memory, even if the record has since been rewrapped by another protector.
     pub(crate) fn get(&self, record: &SealKey) -> Option<SoftKey> {
         let opened = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let entry = opened.iter().find(|(fingerprint, key)| {
@@ -58,20 +61,20 @@ impl SoftKeys {
         entry.map(|(_, key)| key.clone())
     }
 
-    /// `key` has opened the canary of `record`.
+    /// Adds `key`, which must have decrypted the canary of `record`.
     pub(crate) fn add(&self, record: &SealKey, key: SoftKey) {
         let mut opened = self.0.write().unwrap_or_else(PoisonError::into_inner);
         opened.push((record.fingerprint.clone(), key));
     }
 
-    /// Forgets keys that are not of `config`.
+    /// Drops the keys that are not in `config`.
     pub(crate) fn retain_configured(&self, config: &SealConfig) {
         let mut opened = self.0.write().unwrap_or_else(PoisonError::into_inner);
         opened
             .retain(|(fingerprint, _)| config.parts().any(|part| part.fingerprint == *fingerprint));
     }
 
-    /// Forgets all keys; nothing is encrypted or opened any more.
+    /// Drops all keys, after which nothing can be encrypted or decrypted.
     pub(crate) fn clear(&self) {
         self.0
             .write()
@@ -79,7 +82,7 @@ impl SoftKeys {
             .clear();
     }
 
-    /// The same key on record, kept by the newest key of `keeper`; `None`: it is, or it is not open.
+    /// Returns `record` rewrapped by the current key of `protector`, or `None` if it already uses that key or is not in memory.
     pub(crate) async fn rewrap(
         &self,
         protector: &KeyProtector,
@@ -90,25 +93,29 @@ impl SoftKeys {
             .kept
             .as_ref()
             .is_some_and(|protected| protected.is_named(&id));
-        let Some(key) = self.get(record).filter(|_| !is_current) else {
+        if is_current {
+            return Ok(None);
+        }
+        let Some(key) = self.get(record) else {
             return Ok(None);
         };
+
         let rewrapped = SealKey {
             kept: Some(protector.encrypt_key(&key).await?),
             ..record.clone()
         };
-        // It replaces the only copy, and a keeper may be allowed to encrypt and not to decrypt.
+        // The new record replaces the only copy, and a protector may be permitted to encrypt but not to decrypt.
         decrypt_and_prove(protector, &rewrapped).await?;
         Ok(Some(rewrapped))
     }
 
-    /// The same key on record, opened by `key` if it was opened by another key that operators had in shares.
+    /// Returns `record` rewrapped by the new unseal key `key`, or unchanged if unseal keys do not protect it.
     pub(crate) fn rewrap_with_unseal_key(
         &self,
         record: &SealKey,
         key: &[u8],
     ) -> Result<SealKey, HsmError> {
-        // Older keys are kept by the active one, but for those that were given up before they had wrapped anything.
+        // Older keys are wrapped by the active key, except those that were abandoned before they wrapped anything.
         if !record.needs_unseal_keys() || record.state == SealKeyState::DecryptOnly {
             return Ok(record.clone());
         }
@@ -147,13 +154,11 @@ pub(crate) fn plan(protector: &KeyProtector, version: u32) -> Result<SealKey, Hs
     })
 }
 
-/// See [`crate::hsm::Hsm::establish_key`]. A key that an earlier try has made was never used.
+/// See [`crate::hsm::Hsm::establish_key`]. Always generates a new key, because a key from an earlier attempt was never used.
 pub(crate) async fn establish(protector: &KeyProtector, version: u32) -> Result<SealKey, HsmError> {
     let key = SoftKey::new(version, Arc::new(random_array()?));
-    let (protected, mut record) = (
-        protector.encrypt_key(&key).await?,
-        plan(protector, version)?,
-    );
+    let protected = protector.encrypt_key(&key).await?;
+    let mut record = plan(protector, version)?;
     // The label outlives `kept`, so it must name the key itself and not an alias.
     if !protected.id.is_empty() {
         record.label.clone_from(&protected.id);
@@ -162,7 +167,7 @@ pub(crate) async fn establish(protector: &KeyProtector, version: u32) -> Result<
     blob::activate_with_canary(&key, &record).map_err(into_hsm_error)
 }
 
-/// The key of `record`, as `keeper` gives it now.
+/// Decrypts the key of `record` with `protector`, bypassing the keys in memory, and proves it by its canary.
 pub(crate) async fn decrypt_and_prove(
     protector: &KeyProtector,
     record: &SealKey,
@@ -171,7 +176,7 @@ pub(crate) async fn decrypt_and_prove(
     prove_by_canary(record, protector.decrypt_key(record, protected).await)
 }
 
-/// The key that was `given`, if it opens the canary of `record`.
+/// Returns the `decrypted` key if it decrypts the canary of `record`.
 pub(crate) fn prove_by_canary(
     record: &SealKey,
     decrypted: Result<SoftKey, HsmError>,
@@ -191,7 +196,8 @@ pub(crate) fn prove_by_canary(
                 Some(_) | None => &record.label,
             };
             Err(misconfigured(format!(
-                "this node's key `{name}` is not the cluster's key of that name: it does not decrypt data that the cluster's key encrypted"
+                "this node's key `{name}` is not the cluster's key of that name: it does not \
+                 decrypt data that the cluster's key encrypted"
             )))
         }
         proved => proved,

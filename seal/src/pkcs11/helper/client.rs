@@ -1,6 +1,6 @@
-//! The callers' side of a module in a helper process. Blobs are made and checked here; only the key's own work is asked for.
+//! The client of a module that runs in a helper process. Blobs are encoded and validated here; only the key operations are sent to the helper.
 //!
-//! Invariant: the bounds are those of a module in this process: so many at work, so many waiting, each with a deadline.
+//! Invariant: the limits are the same as for a module in this process: the numbers of running and queued calls are bounded, and each call has a deadline.
 
 use std::{
     sync::Arc,
@@ -31,17 +31,17 @@ use crate::{
     secret::{SecretBytes, SecretString},
 };
 
-/// A little more than the helper gives its module to end.
+/// Slightly longer than the helper waits for its module to shut down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// See [`crate::hsm::Hsm`], which says what each method does. The helper ends when this is dropped.
+/// A PKCS#11 module in a helper process, which exits when this is dropped. [`crate::hsm::Hsm`] documents the methods.
 pub(crate) struct IsolatedModule {
     link: Arc<HelperLink>,
-    /// Calls that wait for their turn.
+    /// Bounds the calls that wait for a call permit.
     queue_permits: Semaphore,
-    /// Calls that are with the helper; each blocks a thread.
+    /// Bounds the calls in flight to the helper, each of which blocks a thread.
     call_permits: Arc<Semaphore>,
-    /// Closed when the supervisor has ended.
+    /// Closed when the supervisor thread has exited.
     supervisor_alive: watch::Sender<()>,
 }
 
@@ -57,7 +57,7 @@ impl IsolatedModule {
         pin: SecretString,
         helper: HsmHelperConfig,
     ) -> Result<Self, HsmError> {
-        // One more than there are workers: opening keys takes none.
+        // One more than the number of workers, because opening keys does not occupy a worker.
         let call_permits = Arc::new(Semaphore::new(config.worker_count() + 1));
         let link = Arc::new(HelperLink::new(config));
         let (supervisor_alive, alive_receiver) = watch::channel(());
@@ -82,8 +82,10 @@ impl IsolatedModule {
     }
 
     pub(crate) fn keys(&self) -> Option<Vec<SealKeyDescriptor>> {
-        let is_connected = *self.link.health.borrow() == SealHealth::Ok;
-        is_connected.then(|| self.link.keys())
+        if *self.link.health.borrow() != SealHealth::Ok {
+            return None;
+        }
+        Some(self.link.keys())
     }
 
     pub(crate) fn has_failed_proof(&self) -> bool {
@@ -161,6 +163,7 @@ impl IsolatedModule {
             has_hmac: record.hmac_label.is_some(),
         };
         let keys = PinnedKeys::from_config(config);
+
         self.call(2, move |link, deadline| {
             let unpinned = Some(keys.clone());
             link.send_request(&HelperRequest::Find { keys, version }, &[], deadline)?;
@@ -210,7 +213,7 @@ impl IsolatedModule {
     pub(crate) async fn shutdown(&self) {
         self.queue_permits.close();
         self.link.stop();
-        // One that does not end in time is silent, and killed for that.
+        // A helper that does not exit in time stops sending heartbeats, and the supervisor then kills it.
         let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, self.supervisor_alive.closed()).await;
     }
 
@@ -225,7 +228,7 @@ impl IsolatedModule {
         pending.await.map(|(response, _)| response)
     }
 
-    /// Runs `work` where it may block, within `deadlines` times the configured deadline.
+    /// Runs `work` on a blocking thread, with a deadline of `deadline_factor` times the configured one.
     async fn call<T, F>(&self, deadline_factor: u32, work: F) -> Result<T, HsmError>
     where
         T: Send + 'static,
@@ -241,10 +244,12 @@ impl IsolatedModule {
             .saturating_mul(deadline_factor);
         let deadline = Instant::now() + timeout;
         wait_until_connected(self.subscribe(), deadline).await?;
+
         let queue_permit = tokio::time::timeout(timeout / 4, self.queue_permits.acquire()).await;
         let queue_permit = queue_permit
             .map_err(|_| HsmError::Overloaded)?
             .map_err(|_| shutting_down())?;
+
         let link = Arc::clone(&self.link);
         let outcome = async {
             let call_permit = Arc::clone(&self.call_permits)
@@ -265,7 +270,7 @@ impl IsolatedModule {
     }
 }
 
-/// A key that the helper has found.
+/// A seal key whose operations run in the helper process.
 struct HelperCipher<'a> {
     link: &'a HelperLink,
     key: SealKeyDescriptor,

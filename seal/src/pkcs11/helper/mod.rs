@@ -1,17 +1,17 @@
-//! The PKCS#11 module in a process of its own: one that crashes, hangs or leaks costs that process, and not the node.
+//! Runs the PKCS#11 module in a helper process, so that a module that crashes, hangs or leaks takes down only that process and not the node.
 //!
 //! ```text
 //! node:   callers ─► client ─► socket pair (wire) ─► helper: server ─► queue, workers, connector, PIN guard ─► module
-//!                    supervisor ◄─ answers, and a status four times a second
+//!                    supervisor ◄─ responses, and a status four times a second
 //! ```
 //!
 //! Invariants
-//! - The PIN goes over the socket, never into arguments.
-//! - A new helper is told the cluster's keys before it connects: no request reaches the HSM until their canaries have opened.
-//! - There is one helper at a time, and it ends with the socket.
-//! - A helper that answers is not killed in a login before the PIN guard's pause is over: two logins without an outcome take an operator.
+//! - The PIN is sent over the socket, never in command-line arguments.
+//! - A new helper receives the cluster's keys before it connects. No request reaches the HSM until their canaries have been decrypted.
+//! - There is one helper at a time, and it exits when the socket closes.
+//! - A responsive helper is not killed during a login until the PIN guard's retry delay has passed, because two logins with unknown outcomes require an operator.
 //!
-//! This contains faults, it is no sandbox: the helper has the node's user, and sees what the HSM opens.
+//! This isolates faults, but is not a sandbox: the helper runs as the node's user, and sees everything that the HSM decrypts.
 
 pub(super) mod client;
 mod server;

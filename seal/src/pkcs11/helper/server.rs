@@ -1,6 +1,6 @@
-//! The helper's side: supervises the module as a node would by itself, and says how that goes.
+//! The helper process: supervises the module as a node would in-process, and reports its status to the node.
 //!
-//! Invariant: the node hears of a change of health or keys before the answer that has brought it about.
+//! Invariant: the node receives a change of health or keys before the response to the request that caused it.
 
 use std::{
     fs,
@@ -21,14 +21,13 @@ use crate::{
 };
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// A module that has worked, and then not for so many deadlines, may have run out of something that C_Finalize does not give back.
+/// A module that was connected and has then been down for this many call deadlines may have exhausted a resource that C_Finalize does not release.
 const WEDGED_DEADLINE_FACTOR: u32 = 30;
 
-/// Serves the node whose socket is standard input, until it closes it. The process should then end without running the module's
-/// exit handlers: a call may still be inside.
+/// Serves the node whose socket is standard input, until the node closes it. The process should then exit without running the module's exit handlers, because a call may still be running in the module.
 ///
 /// # Errors
-/// When standard input is not a node's socket, or the system gives no threads.
+/// If standard input is not a node's socket, or a thread cannot be started.
 pub fn serve() -> io::Result<()> {
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let (start, pin) = wire::receive::<HelperStartup<HsmConfig>>(&socket)?;
@@ -39,6 +38,7 @@ pub fn serve() -> io::Result<()> {
     let seed_sink = Arc::new(move |seed: &[u8]| seed_target.send(|| HelperMessage::Seed, seed));
     let module = InProcessModule::start(Arc::new(start.config), pin, pinned, seed_sink)
         .map_err(io::Error::other)?;
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_time()
@@ -48,13 +48,15 @@ pub fn serve() -> io::Result<()> {
         Arc::clone(&node),
         start.max_memory,
     ));
+
     let read_error = loop {
         let ((id, request), secret) = match wire::receive::<(u64, HelperRequest)>(&socket) {
             Ok(frame) => frame,
             Err(error) => break error,
         };
-        let (module, node) = (module.clone(), Arc::clone(&node));
-        // The node bounds how many there are, and each has a deadline.
+        let module = module.clone();
+        let node = Arc::clone(&node);
+        // The node bounds the number of requests, and each has a deadline.
         runtime.spawn(async move {
             let (response, secret) = match handle_request(&module, request, secret).await {
                 Ok((response, secret)) => (Ok(response), secret),
@@ -69,6 +71,7 @@ pub fn serve() -> io::Result<()> {
             );
         });
     };
+
     runtime.block_on(module.shutdown());
     runtime.shutdown_background();
     if matches!(
@@ -84,13 +87,13 @@ pub fn serve() -> io::Result<()> {
 struct NodeSocket(Mutex<UnixStream>);
 
 impl NodeSocket {
-    /// The report is made when it is its turn, so that no older status overtakes a newer one.
-    fn send(&self, report: impl FnOnce() -> HelperMessage, secret: &[u8]) {
+    /// Builds the message while it holds the lock, so that an older status cannot overtake a newer one.
+    fn send(&self, build_message: impl FnOnce() -> HelperMessage, secret: &[u8]) {
         let mut socket = lock(&self.0);
-        let frame = wire::encode(&report(), secret);
+        let frame = wire::encode(&build_message(), secret);
         if let Err(error) = frame.and_then(|frame| socket.write_all(&frame)) {
             tracing::debug!(%error, "the node closed the connection to the helper process");
-            // Ends `serve`; fails if the socket is closed already.
+            // Makes `serve` return. Fails if the socket is already closed.
             let _ = socket.shutdown(Shutdown::Both);
         }
     }
@@ -199,11 +202,12 @@ async fn heartbeat(module: InProcessModule, node: Arc<NodeSocket>, max_memory_by
         if let Some(reason) = restart_reason(&module, was_connected, max_memory_bytes) {
             node.send(|| HelperMessage::Unfit(reason.to_owned()), &[]);
         }
-        // Either is a reason to report.
+        // Report again after a health change or after the interval, whichever comes first.
         let _ = tokio::time::timeout(HEARTBEAT_INTERVAL, health.changed()).await;
     }
 }
 
+/// Returns why this helper must be replaced, or `None` if it can keep running or a login is pending.
 fn restart_reason(
     module: &InProcessModule,
     was_connected: bool,
@@ -222,12 +226,14 @@ fn restart_reason(
         Some("hangs in a call")
     } else if anonymous_rss_bytes().is_some_and(|bytes| bytes > max_memory_bytes) {
         Some("exceeded helper_max_memory_mb")
+    } else if was_connected && is_wedged {
+        Some("cannot reconnect to the HSM")
     } else {
-        (was_connected && is_wedged).then_some("cannot reconnect to the HSM")
+        None
     }
 }
 
-/// Resident bytes that are no file's.
+/// Returns the size of the resident memory that is not backed by a file.
 fn anonymous_rss_bytes() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let line = status

@@ -1,8 +1,8 @@
-//! The node's thread that starts a helper, reads what it says, and replaces it when it ends, is unfit or falls silent.
+//! The node's thread that starts a helper process, reads its messages, and replaces it when it exits, reports a fault or stops responding.
 //!
 //! Invariants
-//! - The breaker opens before callers learn that a call was lost.
-//! - Callers never write to the socket: a helper that does not read holds up one thread, until it is killed.
+//! - The circuit breaker opens before callers learn that a call was lost.
+//! - Callers never write to the socket. A helper that does not read blocks only the writer thread, until it is killed.
 
 use std::{
     collections::HashMap,
@@ -35,14 +35,14 @@ use crate::{
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
-/// After a helper that has lived so long, the pauses begin anew.
+/// The backoff is reset after a helper has run for this long.
 const STABLE_UPTIME: Duration = Duration::from_secs(60);
-/// However short the deadline is, a busy machine may keep a helper from running.
+/// Applies even with a short call deadline, because a busy machine may keep a helper from running.
 const MIN_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) type HelperCallResult = Result<(HelperResponse, SecretBytes), HsmError>;
 
-/// What callers and the supervisor share.
+/// The state shared by callers and the supervisor thread.
 pub(super) struct HelperLink {
     pub(super) config: Arc<HsmConfig>,
     pub(super) health: watch::Sender<SealHealth>,
@@ -52,11 +52,11 @@ pub(super) struct HelperLink {
 
 #[derive(Default)]
 struct HelperLinkState {
-    /// To the current helper, which ends when this is dropped.
+    /// Sends frames to the current helper, which exits when this is dropped.
     frame_sender: Option<mpsc::SyncSender<SecretBytes>>,
     in_flight: HashMap<u64, mpsc::SyncSender<HelperCallResult>>,
     last_id: u64,
-    /// As last reported.
+    /// The keys in the helper's last status.
     keys: Vec<SealKeyDescriptor>,
     pinned: Option<PinnedKeys>,
     failed_proof: bool,
@@ -81,7 +81,7 @@ impl HelperLink {
         lock(&self.state).failed_proof
     }
 
-    /// Blocks until the helper has answered, not beyond `until`.
+    /// Sends `request` and blocks until the helper responds or `deadline` passes.
     pub(super) fn send_request(
         &self,
         request: &HelperRequest,
@@ -92,12 +92,13 @@ impl HelperLink {
         let remaining = deadline
             .checked_duration_since(started)
             .ok_or(HsmError::Timeout)?;
+
         let (reply, receiver) = mpsc::sync_channel(1);
         let id = {
             let mut state = lock(&self.state);
             state.last_id += 1;
             let id = state.last_id;
-            // Only a ciphertext that no HSM has made is too long.
+            // Only a ciphertext that no HSM produced can exceed the frame limit.
             let frame = wire::encode(&(id, request), secret).map_err(|_| HsmError::Rejected)?;
             match state
                 .frame_sender
@@ -111,6 +112,7 @@ impl HelperLink {
             };
             id
         };
+
         let outcome = match receiver.recv_timeout(remaining) {
             Ok(outcome) => outcome,
             Err(mpsc::RecvTimeoutError::Timeout) => Err(HsmError::Timeout),
@@ -121,7 +123,7 @@ impl HelperLink {
         outcome
     }
 
-    /// Has the helper end in order, and no other start.
+    /// Makes the helper shut down cleanly, and prevents a restart.
     pub(super) fn stop(&self) {
         let mut state = lock(&self.state);
         state.is_stopping = true;
@@ -143,6 +145,7 @@ impl HelperLink {
             if lock(&self.state).is_stopping {
                 return;
             }
+
             tracing::warn!("the HSM's helper process {reason}; starting another");
             restarts.increment(1);
             if started.elapsed() > STABLE_UPTIME {
@@ -156,7 +159,7 @@ impl HelperLink {
         }
     }
 
-    /// The life of one helper; says how it ended.
+    /// Runs one helper process until it exits or must be replaced. Returns the reason.
     fn run_helper(&self, helper: &HsmHelperConfig, pin: &SecretString) -> io::Result<String> {
         let (socket, helper_socket) = UnixStream::pair()?;
         let read_timeout = self
@@ -165,6 +168,7 @@ impl HelperLink {
             .saturating_mul(2)
             .max(MIN_READ_TIMEOUT);
         socket.set_read_timeout(Some(read_timeout))?;
+
         let start = HelperStartup {
             config: &*self.config,
             pinned: lock(&self.state).pinned.clone(),
@@ -174,11 +178,12 @@ impl HelperLink {
             socket.try_clone()?,
             wire::encode(&start, pin.expose().as_bytes())?,
         )?;
+
         let mut child = Command::new(&helper.program)
             .arg0("strongroom")
             .args(&helper.arguments)
             .stdin(OwnedFd::from(helper_socket))
-            // Ctrl-C is for the node, which needs the HSM while it stops.
+            // Keep Ctrl-C from the helper: the node needs the HSM while it shuts down.
             .process_group(0)
             .spawn()?;
         tracing::info!(pid = child.id(), "the HSM's helper process has started");
@@ -186,17 +191,18 @@ impl HelperLink {
             let mut state = lock(&self.state);
             state.frame_sender = (!state.is_stopping).then_some(frame_sender);
         }
+
         let reason = self.read_messages(&socket);
         self.mark_helper_lost(&reason);
         child.kill()?;
-        // One that a driver holds in the kernel is waited for: more of them would only pile up. Callers are refused meanwhile.
+        // If a driver blocks the helper in the kernel, wait for it: further helpers would only pile up. Calls are rejected meanwhile.
         let status = child.wait()?;
-        // Frees the writer even if a child of the helper still has the other end.
+        // Unblocks the writer even if a child of the helper still holds the other end.
         socket.shutdown(Shutdown::Both)?;
         Ok(format!("{reason} ({status})"))
     }
 
-    /// Reads until the helper must go, and says why.
+    /// Handles messages until the helper must be replaced. Returns the reason.
     fn read_messages(&self, socket: &UnixStream) -> String {
         let error = loop {
             match wire::receive(socket) {
@@ -208,14 +214,14 @@ impl HelperLink {
                     },
                     _,
                 )) => {
-                    // A new helper does not know of its predecessor's failure.
+                    // A new helper does not know about its predecessor's failed proof.
                     if failed_proof || health == SealHealth::Ok {
                         lock(&self.state).failed_proof = failed_proof;
                     }
                     if let Some(keys) = keys {
                         lock(&self.state).keys = keys;
                     }
-                    // Callers wait for the first connection only; after a loss they are refused at once.
+                    // Callers wait only for the first connection. After a loss, their calls are rejected immediately.
                     if health != SealHealth::Connecting {
                         self.set_health(health);
                     }
@@ -226,7 +232,7 @@ impl HelperLink {
                         state.pinned = Some(keys.clone());
                     }
                     if let Some(caller) = state.in_flight.remove(&id) {
-                        // The caller may just have given up.
+                        // The caller may have just timed out.
                         let _ = caller.try_send(response.map(|response| (response, secret)));
                     }
                 }
@@ -235,6 +241,7 @@ impl HelperLink {
                 Err(error) => break error.kind(),
             }
         };
+
         let reason = if error == io::ErrorKind::WouldBlock {
             "stopped responding"
         } else if error == io::ErrorKind::InvalidData {
@@ -255,7 +262,7 @@ impl HelperLink {
         state.in_flight.clear();
     }
 
-    /// Not logged here: the helper does that.
+    /// Does not log the change, because the helper already does.
     fn set_health(&self, new: SealHealth) {
         self.health.send_if_modified(|health| {
             let new = new.keeping_outage_start(health);
@@ -264,7 +271,7 @@ impl HelperLink {
     }
 }
 
-/// A thread that writes `first` and what is sent to it; when no more can come, it closes its direction of the socket.
+/// Starts a thread that writes `first_frame` and then each frame sent to the returned channel. When the sender is dropped, the thread shuts down the write half of the socket.
 fn spawn_writer(
     mut socket: UnixStream,
     first_frame: SecretBytes,

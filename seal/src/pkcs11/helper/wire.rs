@@ -1,7 +1,6 @@
 //! Messages between node and helper.
 //!
-//! A frame is `u32 BE | JSON | u32 BE | secret`. PIN and plaintext travel in the last part, so that no parser makes copies of them
-//! that are not wiped. Both ends are the same program: there are no versions.
+//! A frame is `u32 BE | JSON | u32 BE | secret`. PINs and plaintext travel in the last part, so that the JSON parser makes no unwiped copies of them. Both ends run the same program, so the protocol has no version.
 
 use std::io::{self, Read};
 
@@ -19,18 +18,19 @@ use crate::{
     secret::SecretBytes,
 };
 
-/// Of each part; the largest seal configuration fits.
+/// Applies to each of the two parts. The largest seal configuration fits.
 const MAX_FRAME_PART_BYTES: usize = 4 << 20;
 
-/// The first frame to the helper; the secret is the PIN.
+/// The first frame sent to the helper. Its secret is the PIN.
 #[derive(Serialize, Deserialize)]
 pub(super) struct HelperStartup<Config> {
     pub(super) config: Config,
     pub(super) pinned: Option<PinnedKeys>,
+    /// See [`HsmHelperConfig::max_memory`](super::HsmHelperConfig::max_memory).
     pub(super) max_memory: u64,
 }
 
-/// The keys in one module, which need not make a whole seal configuration.
+/// The keys in one module, which need not form a valid seal configuration.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct PinnedKeys(ShareConfig, Vec<SealKey>);
 
@@ -44,28 +44,29 @@ impl PinnedKeys {
     }
 }
 
-/// Every further frame to the helper, after a number that its answer repeats.
+/// Each later frame sent to the helper, paired with a request ID that the response repeats.
 #[derive(Serialize, Deserialize)]
 pub(super) enum HelperRequest {
     Plan(SealKeySpec),
-    /// The secret is the input.
+    /// The frame's secret is the input.
     Managed(ManagedKeyOperation),
     Establish(Box<SealKey>),
     Open {
         keys: PinnedKeys,
+        /// Search for the keys even if they are already pinned.
         again: bool,
     },
     MarkStale,
-    /// Of the pinned key of this version.
+    /// Reads the attributes of the pinned key with this version.
     Attributes(u32),
     /// Locates a key that is not pinned, and checks its canary.
     Find {
         keys: PinnedKeys,
         version: u32,
     },
-    /// The secret is the plaintext.
+    /// The frame's secret is the plaintext.
     Encrypt {
-        /// Where the key is on record; `None`: it is pinned.
+        /// The records that include the key, or `None` if the key is pinned.
         unpinned: Option<PinnedKeys>,
         version: u32,
         /// See [`SealKeyUse::EncryptChunk`](crate::blob::SealKeyUse::EncryptChunk).
@@ -83,14 +84,14 @@ pub(super) enum HelperRequest {
 #[derive(Serialize, Deserialize)]
 pub(super) enum HelperResponse {
     Key(Box<SealKey>),
-    /// What the next helper must prove, too.
+    /// The keys that are now pinned, which a replacement helper must also prove.
     Opened(PinnedKeys),
     Done,
     Attributes(SealKeyAttributes),
     Sealed(SealCiphertext),
-    /// The secret is the output.
+    /// The frame's secret is the output.
     Managed,
-    /// It is the secret.
+    /// The frame's secret is the plaintext.
     Plaintext,
 }
 
@@ -103,10 +104,11 @@ pub(super) enum HelperMessage {
         keys: Option<Vec<SealKeyDescriptor>>,
         failed_proof: bool,
     },
+    /// The response to the request with this ID.
     Answer(u64, Result<HelperResponse, HsmError>),
-    /// The secret is randomness of the HSM.
+    /// The frame's secret is a random seed from the HSM.
     Seed,
-    /// It must be replaced, and why.
+    /// The helper must be replaced, for the given reason.
     Unfit(String),
 }
 
@@ -124,7 +126,7 @@ pub(super) fn encode(message: &impl Serialize, secret: &[u8]) -> io::Result<Secr
 }
 
 pub(super) fn receive<T: DeserializeOwned>(mut reader: impl Read) -> io::Result<(T, SecretBytes)> {
-    // The parser's own error may quote what it has read.
+    // Discard the parser's error, which may quote its input.
     let message =
         serde_json::from_slice(&read_part(&mut reader)?).map_err(|_| io::ErrorKind::InvalidData)?;
     Ok((message, read_part(&mut reader)?))

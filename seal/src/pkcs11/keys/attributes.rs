@@ -1,6 +1,6 @@
 //! Reads the attributes of a seal key, for the seal report.
 //!
-//! Invariant: an error makes an attribute unknown and is no fault, so a report never causes a reconnect or a login.
+//! Invariant: an error makes an attribute unknown and is not a fault, so a report never causes a reconnect or a login.
 
 use cryptoki::{
     object::{Attribute, AttributeType, ObjectHandle},
@@ -10,7 +10,7 @@ use cryptoki::{
 use super::crypto::KeyHandles;
 use crate::report::KeyObjectAttributes;
 
-/// Of the key that decrypts, and of its HMAC key if it has one.
+/// The attributes of the decryption key, and of its HMAC key if it has one.
 pub(crate) type SealKeyAttributes = (KeyObjectAttributes, Option<KeyObjectAttributes>);
 
 pub(crate) fn read(session: &Session, key: &KeyHandles) -> SealKeyAttributes {
@@ -19,7 +19,7 @@ pub(crate) fn read(session: &Session, key: &KeyHandles) -> SealKeyAttributes {
 }
 
 fn read_object_attributes(session: &Session, object: ObjectHandle) -> KeyObjectAttributes {
-    // One at a time: some modules fail a whole template for one attribute that they do not know.
+    // Read one attribute at a time: some modules fail a whole template if they do not know one of its attributes.
     let read_flag = |attribute_type| {
         let attributes = session.get_attributes(object, &[attribute_type]).ok()?;
         let (Attribute::Sensitive(value)

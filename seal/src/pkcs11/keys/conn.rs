@@ -9,26 +9,26 @@ use crate::config::{SealKey, SealKeyState};
 
 /// A logged-in context, and the cluster's keys in it once they are known.
 pub(crate) struct HsmConnection {
-    /// Counts connections; a report about an older one is ignored.
+    /// Incremented for each connection. Failure reports about an older connection are ignored.
     pub(crate) generation: u64,
-    /// Counts C_Initialize; sessions of an older one are dead.
+    /// Incremented for each C_Initialize. Sessions of an older context are invalid.
     pub(crate) context_id: u64,
     pub(crate) pkcs11: Pkcs11,
     pub(crate) slot: Slot,
     pub(crate) force_rw: bool,
     /// See [`crate::pkcs11::config::HsmConfig::rsa_encrypt_local`].
     pub(crate) rsa_encrypt_local: Option<bool>,
-    /// Held during each call if the module cannot lock by itself, or the token has few sessions.
+    /// Held during each call if the module is not thread-safe, or the token has few sessions.
     pub(crate) call_lock: Option<Arc<Mutex<()>>>,
-    /// Whether sessions must be given back after each call.
+    /// Whether sessions must be closed after each call.
     pub(crate) has_few_sessions: bool,
     pub(crate) keys: Vec<ResolvedSealKey>,
-    /// Held during a [trial](super::trial_lock), which takes the one session that is to spare.
+    /// Held during a [trial](super::trial), which uses the one spare session.
     pub(crate) trial_lock: Mutex<()>,
 }
 
 impl HsmConnection {
-    /// A session that closes itself when dropped; only while inside the gate.
+    /// Opens a session that closes itself when dropped. Call it only while inside the gate.
     pub(crate) fn open_session(&self, read_write: bool) -> Result<Session, Pkcs11Error> {
         if read_write || self.force_rw {
             self.pkcs11.open_rw_session(self.slot)
@@ -37,7 +37,7 @@ impl HsmConnection {
         }
     }
 
-    /// The same, but it must be closed by hand, so that it can be forgotten when its context is gone.
+    /// Opens a session that must be closed explicitly, so that it can be discarded after its context is finalized.
     pub(crate) fn open_worker_session(&self) -> Result<Session, Pkcs11Error> {
         if self.force_rw {
             self.pkcs11.open_rw_session_no_drop(self.slot)
@@ -61,7 +61,7 @@ impl HsmConnection {
     }
 }
 
-/// A key of the cluster that was found and proven.
+/// A seal key that was found in the HSM and proved by its canary.
 #[derive(Clone, Debug)]
 pub(crate) struct ResolvedSealKey {
     pub(crate) handles: KeyHandles,

@@ -1,13 +1,11 @@
-//! Encryption inside the HSM: one function each way for every mechanism.
+//! Encryption and decryption inside the HSM, for every mechanism.
 //!
 //! In: a session, a key's handles, bytes. Out: [`SealCiphertext`] parts or plaintext.
 //!
 //! Invariants
-//! - AES-GCM has a 16-byte tag and an IV of 12 bytes (or 16, if the HSM makes it so) that is not zero: SoftHSM would accept IVs and
-//!   tags of any length, also none.
-//! - CBC is verified (C_Verify) before it is decrypted: opencryptoki answers damaged padding with garbage and `CKR_OK`.
-//! - OAEP alone authenticates nothing: anybody who has the public key can encrypt. With an HMAC key beside it, the HSM itself
-//!   must have made what it opens, and for this header.
+//! - AES-GCM uses a 16-byte tag and a nonzero IV of 12 bytes (or 16, if the HSM generates such IVs). SoftHSM would accept IVs and tags of any length, including empty ones.
+//! - A CBC ciphertext is verified (C_Verify) before it is decrypted, because opencryptoki returns garbage and `CKR_OK` for damaged padding.
+//! - OAEP alone authenticates nothing: anyone with the public key can encrypt. With an HMAC key, only ciphertext that the HSM itself authenticated for the same header is decrypted.
 
 use std::sync::OnceLock;
 
@@ -36,7 +34,7 @@ use crate::{
 };
 
 const TAG_BITS: u64 = 128;
-/// In place of the key, which does not leave the HSM: the random number in an IV is secret enough.
+/// Keys the IV generator in place of the seal key, which never leaves the HSM. The random input to an IV is secret enough.
 const IV_LABEL: &[u8] = b"strongroom-hsm-iv/1";
 
 /// Handles of one seal key in the current context, and how it is used.
@@ -51,26 +49,26 @@ pub(crate) struct KeyHandles {
     pub(crate) decrypt: ObjectHandle,
     /// Always with CBC, sometimes with OAEP.
     pub(crate) hmac: Option<ObjectHandle>,
-    /// Found out before the first encryption ([`trial`](super::trial)).
+    /// Detected before the first encryption; see [`trial`](super::trial).
     pub(crate) method: OnceLock<EncryptMethod>,
 }
 
-/// How a module wants to be asked to encrypt. Decryption is the same after each, so nothing of it is stored.
+/// The calling convention with which a module encrypts. Decryption is the same for all of them, so the method is not stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum EncryptMethod {
-    /// C_Encrypt, with our IV if one is needed; the module may replace it.
+    /// C_Encrypt, with our IV if one is needed. The module may replace the IV.
     SingleCall,
-    /// AES-GCM by C_EncryptMessage of PKCS#11 3.0: the HSM makes the IV.
+    /// AES-GCM with C_EncryptMessage of PKCS#11 3.0. The HSM generates the IV.
     MessageApi,
     /// AES-GCM with an IV of zeros, over which the HSM writes its own.
     ZeroedIv,
     /// AES-GCM without an IV: the HSM appends its own.
     NoIv,
-    /// RSA-OAEP in this process; big-endian numbers.
+    /// RSA-OAEP in this process. The numbers are big-endian.
     LocalPublicKey { modulus: Vec<u8>, exponent: Vec<u8> },
 }
 
-/// What it takes to make the blobs of a key that is used elsewhere.
+/// The properties of a key that the node needs to build blobs while a helper process uses the key.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct SealKeyDescriptor {
     pub(crate) version: u32,
@@ -87,7 +85,7 @@ impl KeyHandles {
         }
     }
 
-    /// The key as it is used in `session`.
+    /// Binds the key to `session`.
     pub(crate) fn in_session<'a>(&'a self, session: &'a Session) -> SessionCipher<'a> {
         SessionCipher { session, key: self }
     }
@@ -237,7 +235,7 @@ fn decrypt(
     Ok(plaintext.into())
 }
 
-/// The IV is ours, unless the module wrote its own back into the buffer or appended it to the ciphertext.
+/// Encrypts with AES-GCM. The result has our IV, unless the module wrote its own into the buffer or appended it to the ciphertext.
 fn encrypt_gcm(
     session: &Session,
     key: &KeyHandles,
@@ -249,7 +247,8 @@ fn encrypt_gcm(
     if *method == EncryptMethod::SingleCall {
         iv_buffer = NonceGenerator::for_key(IV_LABEL).generate(&[aad, plaintext]);
     }
-    // Even "no IV" points at room for one, in case the module writes there.
+
+    // Even an empty IV points into a full-size buffer, in case the module writes there.
     let (iv, _) = iv_buffer.split_at_mut(if *method == EncryptMethod::NoIv {
         0
     } else {
@@ -261,6 +260,8 @@ fn encrypt_gcm(
         let params = GcmParams::new(iv, aad, TAG_BITS.into())?;
         session.encrypt(&Pkcs11Mechanism::AesGcm(params), key.encrypt, plaintext)?
     };
+
+    // Any bytes beyond the ciphertext and its tag are an IV that the HSM appended.
     let expected_len = plaintext.len() + TAG_LEN;
     let iv = match ciphertext.len().checked_sub(expected_len) {
         Some(0) => iv.to_vec(),
@@ -279,7 +280,7 @@ fn encrypt_gcm(
     })
 }
 
-/// Ciphertext and tag, as C_Encrypt gives them; the HSM fills `iv`.
+/// Returns the ciphertext followed by the tag, as C_Encrypt does. The HSM fills `iv`.
 fn encrypt_message(
     session: &Session,
     key: ObjectHandle,
@@ -304,7 +305,11 @@ fn encrypt_locally(
     plaintext: &[u8],
 ) -> Result<Vec<u8>, HsmFault> {
     let unsupported_key = || {
-        misconfigured_fault("rsa_encrypt_local requires a key of 2048 to 8192 bits and an rsa_oaep_hash other than sha224".to_owned())
+        misconfigured_fault(
+            "rsa_encrypt_local requires a key of 2048 to 8192 bits and an rsa_oaep_hash other than \
+             sha224"
+                .to_owned(),
+        )
     };
     let algorithm = match hash {
         OaepHash::Sha1 => &rsa::OAEP_SHA1_MGF1SHA1,

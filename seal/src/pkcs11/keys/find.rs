@@ -1,7 +1,7 @@
-//! Finding and recognising the cluster's keys in the HSM.
+//! Finds and identifies the cluster's keys in the HSM.
 //!
 //! Invariants
-//! - A label that matches more than one key is a refusal; a label match alone is never trusted: the canary decides.
+//! - A label that matches more than one key is an error. A label match alone is never trusted: the canary decides.
 
 use std::sync::OnceLock;
 
@@ -22,10 +22,10 @@ use crate::{
     pkcs11::config::HsmConfig,
 };
 
-/// More objects than this under one label are not looked at.
+/// Further objects with the same label are ignored.
 const MAX_SEARCH_RESULTS: usize = 64;
 
-/// What a search is for.
+/// The kind of object to search for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeyObjectKind {
     Aes,
@@ -35,7 +35,7 @@ pub(crate) enum KeyObjectKind {
 }
 
 impl KeyObjectKind {
-    /// The object that decrypts.
+    /// Returns the kind of object that decrypts with `mechanism`.
     pub(crate) fn for_mechanism(mechanism: Mechanism) -> Self {
         match mechanism {
             Mechanism::AesGcm | Mechanism::AesCbcPadHmac => Self::Aes,
@@ -46,7 +46,7 @@ impl KeyObjectKind {
     fn template(self, label: &str) -> Vec<Attribute> {
         let (class, key_type) = match self {
             Self::Aes => (ObjectClass::SECRET_KEY, Some(KeyType::AES)),
-            // CKK_GENERIC_SECRET or CKK_SHA256_HMAC, as the maker liked.
+            // The type is CKK_GENERIC_SECRET or CKK_SHA256_HMAC, depending on how the key was created.
             Self::Hmac => (ObjectClass::SECRET_KEY, None),
             Self::RsaPublic => (ObjectClass::PUBLIC_KEY, Some(KeyType::RSA)),
             Self::RsaPrivate => (ObjectClass::PRIVATE_KEY, Some(KeyType::RSA)),
@@ -68,6 +68,7 @@ pub(crate) struct KeyObject {
     pub(crate) id: Vec<u8>,
 }
 
+/// Returns the token objects of `kind` with `label` and `id`. An empty `id` matches any object.
 pub(crate) fn find_objects(
     session: &Session,
     kind: KeyObjectKind,
@@ -81,6 +82,7 @@ pub(crate) fn find_objects(
             handles.push(handle?);
         }
     }
+
     let mut matching = Vec::new();
     for handle in handles {
         let attributes =
@@ -94,7 +96,7 @@ pub(crate) fn find_objects(
                 is_aes = value == KeyType::AES;
             }
         }
-        // One label may serve an AES key and its HMAC key.
+        // An AES key and its HMAC key may share a label.
         let is_right_kind = kind != KeyObjectKind::Hmac || !is_aes;
         if is_right_kind && (id.is_empty() || id == object_id.as_slice()) {
             matching.push(KeyObject {
@@ -106,7 +108,7 @@ pub(crate) fn find_objects(
     Ok(matching)
 }
 
-/// The one object of `found`.
+/// Returns the only element of `objects`, if any. Fails with `KeyDuplicate` if there are several.
 pub(crate) fn at_most_one(
     objects: Vec<KeyObject>,
     label: &str,
@@ -135,14 +137,14 @@ pub(crate) fn missing_key(label: &str, hint: &'static str) -> HsmFault {
 
 pub(crate) enum KeyLocation {
     Complete(KeyHandles),
-    /// Which of the two parts are there (`hmac` is true where none is needed).
+    /// At least one object is missing. `has_hmac` is also true if no HMAC key is needed.
     Incomplete {
         has_key: bool,
         has_hmac: bool,
     },
 }
 
-/// Whether a search is narrowed to the ids on record, because the operator names keys by label *and* id.
+/// Whether a search is restricted to the recorded IDs, because the operator selects keys by label *and* ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SearchById {
     pub(crate) key: bool,
@@ -158,8 +160,7 @@ impl SearchById {
     }
 }
 
-/// Finds the objects of `key` by label; its id decides only whether another object is a duplicate, unless `by_id` says
-/// that the label is not meant to be enough. `siblings` are other keys of the cluster that may share the label.
+/// Finds the objects of `key` by label. Unless `by_id` restricts the search, the key's ID only decides whether another object is a duplicate. `siblings` are other keys of the cluster that may share the label.
 pub(crate) fn locate(
     session: &Session,
     key: &SealKey,
@@ -175,13 +176,15 @@ pub(crate) fn locate(
             .iter()
             .any(|sibling| sibling.label == key.label && sibling.cka_id == hex::encode(other_id))
     })?;
+
     let encrypt = match (&decrypt, kind) {
         (Some(private), KeyObjectKind::RsaPrivate) => {
             let public = find_objects(session, KeyObjectKind::RsaPublic, &key.label, &private.id)?;
             at_most_one(public, &key.label)?
         }
-        (objects, _) => objects.clone(),
+        (secret_key, _) => secret_key.clone(),
     };
+
     let hmac = locate_hmac(session, key, by_id, siblings)?;
     let has_hmac = hmac.is_some() || key.hmac_label.is_none();
     Ok(match (encrypt, decrypt) {
@@ -191,7 +194,7 @@ pub(crate) fn locate(
             oaep_hash: key.oaep_hash.unwrap_or_default(),
             encrypt: encrypt.handle,
             decrypt: decrypt.handle,
-            hmac: hmac.map(|objects| objects.handle),
+            hmac: hmac.map(|object| object.handle),
             method: OnceLock::new(),
         }),
         (encrypt, decrypt) => KeyLocation::Incomplete {
@@ -221,8 +224,7 @@ fn locate_hmac(
     })
 }
 
-/// The one object that is not a known sibling. An object of another id is still given: ids can be changed by anybody
-/// with the PIN, and the canary tells what the object is.
+/// Returns the only object that is not a known sibling, even if its ID differs from `id`: anyone with the PIN can change IDs, and the canary identifies the object.
 fn select_non_sibling(
     objects: Vec<KeyObject>,
     label: &str,
@@ -236,8 +238,7 @@ fn select_non_sibling(
     at_most_one(candidates, label)
 }
 
-/// Finds the keys of `config` and proves each by its canary. One that is not the active one may lack: an old one may have been destroyed
-/// when nothing needed it any more, and a new one is not there before the operator has seen to it.
+/// Finds the keys of `config` and proves each by its canary. An inactive key may be missing: an old one may have been destroyed once nothing needed it, and a new one is absent until the operator distributes it.
 pub(crate) fn resolve_keys(
     conn: &HsmConnection,
     config: &SealConfig,
@@ -249,7 +250,12 @@ pub(crate) fn resolve_keys(
             Ok(resolved_key) => resolved.push(resolved_key),
             Err(fault) if key.state != SealKeyState::Active && proof::is_failed_proof(&fault) => {
                 let error = into_hsm_error(fault);
-                tracing::info!(version = key.version, label = key.label, state = ?key.state, "an inactive seal key cannot be used on this node: {error}");
+                tracing::info!(
+                    version = key.version,
+                    label = key.label,
+                    state = ?key.state,
+                    "an inactive seal key cannot be used on this node: {error}"
+                );
             }
             Err(fault) => return Err(fault),
         }
@@ -268,6 +274,7 @@ pub(crate) fn resolve_key(
         .iter()
         .filter(|other_key| other_key.version != key.version)
         .collect();
+
     let session = conn.open_session(false)?;
     reject_forgeable_rsa_key(&session, key, hsm_config)?;
     let handles = match locate(
@@ -291,6 +298,7 @@ pub(crate) fn resolve_key(
             ));
         }
     };
+
     let resolved = ResolvedSealKey {
         handles,
         record: key.clone(),
@@ -299,10 +307,9 @@ pub(crate) fn resolve_key(
     Ok(resolved)
 }
 
-/// Refuses a seal configuration that makes less of the HSM than there is.
+/// Rejects a seal configuration that downgrades the protection to an RSA key without an HMAC key.
 ///
-/// It is stored in the clear, and the canary of an RSA key proves nothing where there is no HMAC: everybody who has the public
-/// key can make one. So what the operator has configured and what is in the HSM decide whether that is accepted.
+/// The seal configuration is stored in plaintext, and without an HMAC the canary of an RSA key proves nothing, because anyone with the public key can create one. So the operator's configuration and the contents of the HSM decide whether such a key is accepted.
 fn reject_forgeable_rsa_key(
     session: &Session,
     key: &SealKey,
@@ -311,24 +318,28 @@ fn reject_forgeable_rsa_key(
     if key.mechanism != Mechanism::RsaOaep || key.hmac_label.is_some() {
         return Ok(());
     }
+
     let label = &key.label;
     if *label != hsm_config.key_label {
         return Err(misconfigured_fault(format!(
-            "the cluster's seal configuration names the RSA key `{label}`, and key_label is `{}`: it may be forged",
+            "the cluster's seal configuration names the RSA key `{label}`, and key_label is `{}`: \
+             it may be forged",
             hsm_config.key_label
         )));
     }
+
     let hmac = hsm_config.hmac_label();
     if find_objects(session, KeyObjectKind::Hmac, &hmac, &[])?.is_empty() {
         return Ok(());
     }
     Err(misconfigured_fault(format!(
-        "the HSM has an HMAC key `{hmac}`, but the cluster's seal configuration uses the RSA key `{label}` without one: it may \
-         be forged. If the HMAC key was created after the cluster was initialized, remove or rename it"
+        "the HSM has an HMAC key `{hmac}`, but the cluster's seal configuration uses the RSA key \
+         `{label}` without one: it may be forged. If the HMAC key was created after the cluster \
+         was initialized, remove or rename it"
     )))
 }
 
-/// The canary opens: it is the key. It does not: either another key, or the HSM is not well; the self-test tells.
+/// Proves that `key` is the cluster's key by decrypting its canary. If that fails, a self-test distinguishes a different key from an unhealthy HSM.
 fn prove_by_canary(
     conn: &HsmConnection,
     session: Session,
@@ -338,7 +349,7 @@ fn prove_by_canary(
         Err(HsmFault::Module(error)) if is_failed_decryption(&error) => {
             drop(session);
             proof::self_test(conn, &key.handles)?;
-            // The first error may have been a passing one.
+            // The first error may have been transient.
             match ProvingCipher::new(key, &conn.open_session(false)?).decrypts_canary() {
                 Err(HsmFault::Module(error)) if is_failed_decryption(&error) => false,
                 outcome => outcome?,

@@ -1,4 +1,4 @@
-//! What is done with keys inside a logged-in context: finding, generating, testing and using them. Every call here may block.
+//! Key operations inside a logged-in context: finding, generating, testing and using keys. Every call here may block.
 
 pub(crate) mod attributes;
 pub(crate) mod conn;

@@ -1,9 +1,8 @@
-//! Proofs that a handle still leads to the cluster's key, and the health check of a connection.
+//! Proofs that a handle still refers to the cluster's key, and the health check of a connection.
 //!
-//! A module may fail over to another device without telling its caller, so a key that was proved at connection can be another one in
-//! the next call.
+//! A module may fail over to another device without notifying its caller, so a handle that was proved when connecting can refer to a different key in the next call.
 //!
-//! Invariant: a proof that fails is a [`HsmFault::Module`], so the worker repeats it in a new session before it gives up the connection.
+//! Invariant: a failed proof is a [`HsmFault::Module`], so the worker retries it in a new session before it abandons the connection.
 
 use cryptoki::{context::Function, error::Error as Pkcs11Error, session::Session};
 
@@ -22,7 +21,7 @@ use crate::{
     secret::SecretBytes,
 };
 
-/// A key in a session that returns a ciphertext only after it has decrypted the canary, and then that ciphertext.
+/// A session cipher that returns a ciphertext only after it has decrypted first the canary and then that ciphertext.
 ///
 /// In this order the proof fails whenever the key changes once: the canary does not decrypt after a change to another key, and the
 /// ciphertext does not after a change back. The second step also covers the public half of an RSA key, which the canary does not use.
@@ -75,7 +74,7 @@ impl SealCipher for ProvingCipher<'_> {
 
     fn decrypt(&self, aad: &[u8], sealed: SealCiphertextRef<'_>) -> Result<SecretBytes, HsmFault> {
         let plaintext = self.key.decrypt(aad, sealed)?;
-        // The HMAC key says nothing about the AES key, and CBC under another one may return garbage without an error.
+        // A valid HMAC does not prove the AES key, and CBC under a different key may return garbage without an error.
         if self.record.mechanism == Mechanism::AesCbcPadHmac {
             self.require_canary()?;
         }
@@ -83,12 +82,12 @@ impl SealCipher for ProvingCipher<'_> {
     }
 }
 
-/// Whether the HSM is well: the active key's canary opens, or, before any key is known, a session can be had.
+/// Checks that the HSM is healthy: the active key decrypts its canary or, before any key is known, a session can be opened.
 pub(crate) fn check_connection(conn: &HsmConnection) -> Result<(), HsmFault> {
     check_key(conn, &conn.open_session(false)?, conn.active_key())
 }
 
-/// As [`check_connection`], with the canary of `key` in `session`.
+/// Like [`check_connection`], but with the canary of `key`, in `session`.
 pub(crate) fn check_key(
     conn: &HsmConnection,
     session: &Session,
@@ -105,14 +104,14 @@ pub(crate) fn check_key(
             session.get_session_info()?;
             match conn.pkcs11.get_token_info(conn.slot) {
                 Err(error @ Pkcs11Error::Pkcs11(..)) => Err(error.into()),
-                // What does not parse was at least answered.
+                // A response that does not parse still shows that the token responds.
                 Ok(_) | Err(_) => Ok(()),
             }
         }
     }
 }
 
-/// Encrypts and decrypts a random value in a new session: whether the key works, whichever it is.
+/// Encrypts and decrypts a random value in a new session. This checks that the key works, not that it is the cluster's.
 pub(crate) fn self_test(conn: &HsmConnection, key: &KeyHandles) -> Result<(), HsmFault> {
     trial::detect_encrypt_method(conn, key)?;
     blob::self_test(&key.in_session(&conn.open_session(false)?))
@@ -121,11 +120,11 @@ pub(crate) fn self_test(conn: &HsmConnection, key: &KeyHandles) -> Result<(), Hs
 /// Whether a decryption or its authentication has failed, although the session and the login are valid.
 pub(crate) fn is_failed_decryption(error: &Pkcs11Error) -> bool {
     use Function::{Decrypt, DecryptInit, Verify, VerifyInit};
-    let decrypts = matches!(
+    let is_decrypt_call = matches!(
         error,
         Pkcs11Error::Pkcs11(_, DecryptInit | Decrypt | VerifyInit | Verify)
     );
-    decrypts
+    is_decrypt_call
         && !matches!(
             classify(error),
             Pkcs11ErrorClass::Session | Pkcs11ErrorClass::Login | Pkcs11ErrorClass::Pin

@@ -1,11 +1,11 @@
-//! Choosing and making a key for the cluster: at initialization, and when it gets another one.
+//! Selects and generates a seal key, at initialization and at rotation.
 //!
 //! In: the configuration, or the intent that the caller has committed. Out: an intent, or an active key with its canary.
 //!
 //! Invariants
-//! - Generating is idempotent: label and id are chosen (and committed by the caller) before the HSM is touched.
-//! - Until there is a canary, an object under the label is the intent's only if it has the intent's id.
-//! - A mechanism that is not configured gives way to the next only if it fails twice on an HSM that is well.
+//! - Generation is idempotent: the label and ID are chosen (and committed by the caller) before the HSM is modified.
+//! - Until there is a canary, an object with the label belongs to the intent only if it has the intent's ID.
+//! - An automatically selected mechanism falls back to the next one only if it fails twice on a healthy HSM.
 //! - Keys are never deleted.
 
 use cryptoki::{
@@ -38,19 +38,19 @@ const ID_LEN: usize = 16;
 /// Version of a cluster's first key.
 pub(crate) const FIRST_KEY_VERSION: u32 = 1;
 
-/// How the key is called that is to be planned, and its HMAC key.
+/// The version, labels and IDs of a key to be planned and of its HMAC key.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SealKeySpec {
     version: u32,
     label: String,
-    /// Empty: it does not matter.
+    /// An empty ID matches any key.
     id: Vec<u8>,
     hmac_label: String,
     hmac_id: Vec<u8>,
 }
 
 impl SealKeySpec {
-    /// What the configuration names.
+    /// Returns the key that the configuration names.
     pub(crate) fn from_config(config: &HsmConfig, version: u32) -> Self {
         Self {
             version,
@@ -61,8 +61,7 @@ impl SealKeySpec {
         }
     }
 
-    /// A key that nobody has made yet. Its label is its own: a node that starts while it is being made does not know of it, and
-    /// must find one key under the label of the old one.
+    /// Returns a key that is yet to be generated. It gets its own label, because a node that starts during the generation does not know about it, and must find exactly one key with the old label.
     pub(crate) fn successor(config: &HsmConfig, version: u32) -> Self {
         Self::with_label(format!("{}-{version}", config.key_label), version)
     }
@@ -78,15 +77,16 @@ impl SealKeySpec {
     }
 }
 
-/// Looks under a label and decides which key will be used; see [`crate::hsm::Hsm::plan_key`].
+/// Searches for the label and decides which key to use; see [`crate::hsm::Hsm::plan_key`].
 pub(crate) fn plan(
     session: &Session,
     conn: &HsmConnection,
     config: &HsmConfig,
     spec: &SealKeySpec,
 ) -> Result<SealKey, HsmFault> {
-    // A token that has just gone away may answer "no such key" to a search.
+    // A token that has just become unavailable may return an empty search result.
     proof::check_connection(conn)?;
+
     let label = spec.label.as_str();
     let id = spec.id.as_slice();
     let aes = find_objects(session, KeyObjectKind::Aes, label, id)?;
@@ -94,12 +94,13 @@ pub(crate) fn plan(
     let mechanism = choose_mechanism(conn, config, !aes.is_empty(), !rsa.is_empty())?;
     let is_rsa = mechanism == Mechanism::RsaOaep;
     let matching = match config.mechanism {
-        // Without a mechanism nothing says whether the AES or the RSA key is meant.
+        // Without a configured mechanism, either an AES or an RSA key may be meant.
         None => aes.into_iter().chain(rsa).collect(),
         Some(_) if is_rsa => rsa,
         Some(_) => aes,
     };
     let existing = at_most_one(matching, label)?;
+
     let origin = match &existing {
         Some(_) => KeyOrigin::Adopted,
         None if config.generate_key => KeyOrigin::Generated,
@@ -117,6 +118,7 @@ pub(crate) fn plan(
     };
     let (hmac_label, hmac_id) =
         plan_hmac_for_mechanism(session, conn, config, spec, mechanism)?.unzip();
+
     Ok(SealKey {
         version: spec.version,
         state: SealKeyState::Intent,
@@ -136,7 +138,7 @@ pub(crate) fn plan(
     })
 }
 
-/// Label and id of the HMAC key that goes with `mechanism`.
+/// Returns the label and ID of the HMAC key to use with `mechanism`, if any.
 fn plan_hmac_for_mechanism(
     session: &Session,
     conn: &HsmConnection,
@@ -148,7 +150,8 @@ fn plan_hmac_for_mechanism(
         Mechanism::AesGcm => None,
         Mechanism::AesCbcPadHmac => {
             let hmac = plan_hmac(session, config, spec)?;
-            let hint = " for the HMAC that CBC needs; create one, or set generate_key to generate it at initialization";
+            let hint = " for the HMAC that CBC needs; create one, or set generate_key to generate \
+                        it at initialization";
             Some(hmac.ok_or_else(|| missing_key(&spec.hmac_label, hint))?)
         }
         Mechanism::RsaOaep if supports_mechanisms(conn, &[MechanismType::SHA256_HMAC])? => {
@@ -158,13 +161,14 @@ fn plan_hmac_for_mechanism(
     })
 }
 
-/// Label and id of the HMAC key; `None`: there is none, and none may be made.
+/// Returns the label and ID of the HMAC key, or `None` if there is none and generating keys is not allowed.
 fn plan_hmac(
     session: &Session,
     config: &HsmConfig,
     spec: &SealKeySpec,
 ) -> Result<Option<(String, String)>, HsmFault> {
-    let (label, id) = (spec.hmac_label.clone(), spec.hmac_id.as_slice());
+    let label = spec.hmac_label.clone();
+    let id = spec.hmac_id.as_slice();
     let existing = at_most_one(
         find_objects(session, KeyObjectKind::Hmac, &label, id)?,
         &label,
@@ -198,6 +202,7 @@ fn choose_mechanism(
             )))
         };
     }
+
     for mechanism in Mechanism::PREFERENCE_ORDER {
         let is_key_compatible = match mechanism {
             Mechanism::RsaOaep => has_rsa || !has_aes,
@@ -210,11 +215,13 @@ fn choose_mechanism(
         }
     }
     Err(misconfigured_fault(
-        "the token offers none of AES-GCM, AES-CBC with HMAC, and RSA-OAEP for the key; allow one of them in the HSM's policy".to_owned(),
+        "the token offers none of AES-GCM, AES-CBC with HMAC, and RSA-OAEP for the key; allow one \
+         of them in the HSM's policy"
+            .to_owned(),
     ))
 }
 
-/// Asks for each one alone: the whole list may hold kinds that the wrapper does not know and complains about.
+/// Queries each mechanism separately, because the full list may contain types that cryptoki does not know and complains about.
 fn supports_mechanisms(
     conn: &HsmConnection,
     mechanisms: &[MechanismType],
@@ -229,7 +236,7 @@ fn supports_mechanisms(
     Ok(true)
 }
 
-/// Makes sure that the key of `intent` exists and works; see [`crate::hsm::Hsm::establish_key`].
+/// Ensures that the key of `intent` exists and works; see [`crate::hsm::Hsm::establish_key`].
 pub(crate) fn establish(
     session: &Session,
     conn: &HsmConnection,
@@ -249,6 +256,7 @@ pub(crate) fn establish(
             Err(fault) => return Err(fault),
         };
         reject_foreign_keys(session, &intent, SearchById::from_config(config))?;
+
         let attempt = || establish_with_mechanism(session, conn, config, &intent);
         let outcome = match attempt() {
             Err(fault) if trial::unsupported_reason(&fault).is_some() => attempt(),
@@ -258,10 +266,13 @@ pub(crate) fn establish(
             Ok(key) => return Ok(key),
             Err(fault) => trial::unsupported_reason(&fault).ok_or(fault)?,
         };
+
+        // Fall back to the next mechanism only if the HSM itself is healthy.
         check_device(conn)?;
         tracing::info!(why, "{} does not work on this token", mechanism.name());
         failures.push(format!("{}: {why}", mechanism.name()));
     }
+
     Err(misconfigured_fault(format!(
         "the key labeled `{}` cannot be used ({}); {}, then try again",
         intent.label,
@@ -270,7 +281,7 @@ pub(crate) fn establish(
     )))
 }
 
-/// The intent's mechanism, then those that may take its place.
+/// Returns the intent's mechanism, followed by its fallbacks.
 fn candidate_mechanisms(config: &HsmConfig, intent: &SealKey) -> Vec<Mechanism> {
     let is_fallback = |other: &Mechanism| {
         let is_key_compatible = intent.origin == KeyOrigin::Generated
@@ -282,7 +293,7 @@ fn candidate_mechanisms(config: &HsmConfig, intent: &SealKey) -> Vec<Mechanism> 
     std::iter::once(intent.mechanism).chain(others).collect()
 }
 
-/// `intent` by `mechanism`, under the same label and id; `None`: the token does not offer it.
+/// Returns `intent` adapted to `mechanism`, with the same label and ID, or `None` if the token does not offer the mechanism.
 fn with_mechanism(
     session: &Session,
     conn: &HsmConnection,
@@ -296,6 +307,7 @@ fn with_mechanism(
     if !supports_mechanisms(conn, mechanism.required_types())? {
         return Ok(None);
     }
+
     let spec = if intent.label == config.key_label {
         SealKeySpec::from_config(config, intent.version)
     } else {
@@ -312,7 +324,7 @@ fn with_mechanism(
     }))
 }
 
-/// Whether the device itself answers: a module whose TPM is dead still opens sessions.
+/// Checks that the device itself responds. A module whose TPM is dead still opens sessions.
 fn check_device(conn: &HsmConnection) -> Result<(), HsmFault> {
     proof::check_connection(conn)?;
     match conn.open_session(false)?.generate_random_slice(&mut [0; 8]) {
@@ -332,22 +344,24 @@ fn remediation_hint(config: &HsmConfig, intent: &SealKey) -> &'static str {
             "correct that in the HSM, or set key_label to an RSA key (which a TPM requires)"
         }
         (_, None, KeyOrigin::Generated) => {
-            "set another rsa_oaep_hash, or create a key with the vendor's tool and set key_label to it"
+            "set another rsa_oaep_hash, or create a key with the vendor's tool and set key_label \
+             to it"
         }
     }
 }
 
-/// Refuses a key that cannot take part in a change of keys.
+/// Rejects a key that cannot be the old or the new key of a rotation.
 pub(crate) fn check_replaceable(key: &SealKey) -> Result<(), HsmError> {
     if key.mechanism == Mechanism::RsaOaep && key.hmac_label.is_none() {
         return Err(misconfigured(
-            "a seal key cannot be replaced if the old or the new one is an RSA key without an HMAC key: a forged key could not be detected",
+            "a seal key cannot be replaced if the old or the new one is an RSA key without an HMAC \
+             key: a forged key could not be detected",
         ));
     }
     Ok(())
 }
 
-/// [`establish`] by the mechanism of `intent`, and no other.
+/// Like [`establish`], but only with the mechanism of `intent`.
 fn establish_with_mechanism(
     session: &Session,
     conn: &HsmConnection,
@@ -357,11 +371,12 @@ fn establish_with_mechanism(
     if intent.version != FIRST_KEY_VERSION {
         check_replaceable(intent)?;
     }
+
     let handles = match locate(session, intent, SearchById::from_config(config), &[])? {
         KeyLocation::Complete(handles) => handles,
         KeyLocation::Incomplete { has_key, has_hmac } => {
             let may_generate = intent.origin == KeyOrigin::Generated;
-            // The write session is closed as soon as the keys are there.
+            // The read/write session is closed as soon as the keys exist.
             let rw_session = conn.open_session(true)?;
             if !has_key && !may_generate {
                 return Err(missing_key(&intent.label, ", which existed earlier"));
@@ -376,7 +391,7 @@ fn establish_with_mechanism(
                 }
                 match generate_hmac(&rw_session, intent) {
                     Ok(()) => {}
-                    // A TPM has HMAC among its mechanisms and makes no key for it.
+                    // A TPM lists HMAC among its mechanisms, but cannot generate a key for it.
                     Err(HsmFault::Module(error))
                         if intent.mechanism == Mechanism::RsaOaep
                             && classify(&error) == Pkcs11ErrorClass::Config =>
@@ -403,13 +418,15 @@ fn establish_with_mechanism(
             }
         }
     };
+
     if intent.mechanism == Mechanism::RsaOaep && handles.hmac.is_none() {
         tracing::warn!(
             label = intent.label,
-            "the HSM has no HMAC key for the RSA seal key: anyone who has the public key and can write to a data directory can \
-             replace the cluster's keys with their own"
+            "the HSM has no HMAC key for the RSA seal key: anyone who has the public key and can \
+             write to a data directory can replace the cluster's keys with their own"
         );
     }
+
     check_attributes(session, intent, &handles)?;
     check_hmac_attributes(session, intent, &handles)?;
     trial::qualify_key(conn, &handles)?;
@@ -424,15 +441,16 @@ fn without_hmac(intent: &SealKey) -> SealKey {
     }
 }
 
-/// The intent of an earlier try, or a new one if the operator has changed configuration or HSM since. Nothing is wrapped by a first key
-/// yet, so nothing is lost; and a key that is made without its intent on record is adopted by the next try, which plans anew as well.
+/// Returns the intent of an earlier attempt, or a new one if the operator has since changed the configuration or the HSM.
+///
+/// Planning again loses nothing, because a first key has not wrapped anything yet. A key that is generated without a recorded intent is adopted by the next attempt, which also plans again.
 fn refresh_intent(
     session: &Session,
     conn: &HsmConnection,
     config: &HsmConfig,
     intent: &SealKey,
 ) -> Result<SealKey, HsmFault> {
-    // A later key was chosen by the leader of that time, whose configuration may be newer.
+    // Only a first key is planned again. A later one was chosen by the leader at the time, whose configuration may be newer.
     if intent.version == FIRST_KEY_VERSION && !is_intent_current(session, config, intent)? {
         tracing::info!(
             label = intent.label,
@@ -451,7 +469,7 @@ fn refresh_intent(
     })
 }
 
-/// Without a canary yet, an object under the label is the intent's only if it has its id.
+/// Rejects an object that has the intent's label but not its ID. Until there is a canary, only the ID identifies the key.
 fn reject_foreign_keys(
     session: &Session,
     intent: &SealKey,
@@ -461,13 +479,13 @@ fn reject_foreign_keys(
     let id = intent.id_bytes()?;
     let id_filter: &[u8] = if by_id.key { &id } else { &[] };
     let objects = find_objects(session, kind, &intent.label, id_filter)?;
-    if let Some(foreign) = objects.iter().find(|objects| objects.id != id) {
+    if let Some(foreign) = objects.iter().find(|object| object.id != id) {
         if objects.len() > 1 {
             return Err(duplicate_key(&intent.label, objects.len()));
         }
         return Err(misconfigured_fault(format!(
-            "initialization selected the key labeled `{}` with ID {}, but the HSM's key has ID {}; to adopt that key, set \
-             key_id to its ID",
+            "initialization selected the key labeled `{}` with ID {}, but the HSM's key has ID {}; \
+             to adopt that key, set key_id to its ID",
             intent.label,
             intent.cka_id,
             hex::encode(&foreign.id)
@@ -476,12 +494,15 @@ fn reject_foreign_keys(
     Ok(())
 }
 
+/// Whether `intent` still matches the configuration, and its key still exists or may be generated.
 fn is_intent_current(
     session: &Session,
     config: &HsmConfig,
     intent: &SealKey,
 ) -> Result<bool, HsmFault> {
-    let (id, hmac_id) = (intent.id_bytes()?, intent.hmac_id_bytes()?);
+    let id = intent.id_bytes()?;
+    let hmac_id = intent.hmac_id_bytes()?;
+
     let same_hmac = match &intent.hmac_label {
         Some(label) => {
             *label == config.hmac_label()
@@ -492,6 +513,7 @@ fn is_intent_current(
         }
         None => true,
     };
+
     let is_obtainable = match intent.origin {
         KeyOrigin::Generated => config.generate_key,
         KeyOrigin::Adopted => !find_objects(
@@ -502,6 +524,7 @@ fn is_intent_current(
         )?
         .is_empty(),
     };
+
     Ok(intent.label == config.key_label
         && config
             .key_id
@@ -526,6 +549,7 @@ fn generate_key(session: &Session, intent: &SealKey) -> Result<(), HsmFault> {
     if intent.mechanism == Mechanism::RsaOaep {
         return generate_pair(session, label, id);
     }
+
     let mut template = common.to_vec();
     template.extend([
         Attribute::Class(ObjectClass::SECRET_KEY),
@@ -536,7 +560,7 @@ fn generate_key(session: &Session, intent: &SealKey) -> Result<(), HsmFault> {
         Attribute::Encrypt(true),
         Attribute::Decrypt(true),
     ]);
-    // Modules differ in what they allow by default, and in what they let be said.
+    // Modules differ in which uses they allow by default, and in which attributes they accept.
     let denied = [
         Attribute::Wrap(false),
         Attribute::Unwrap(false),
@@ -577,7 +601,7 @@ fn generate_hmac(session: &Session, intent: &SealKey) -> Result<(), HsmFault> {
     )
 }
 
-/// Generates with `denied` in the template, and without it where the module will not have it.
+/// Generates a key with `denied` added to the template, and retries without it if the module rejects that.
 fn generate_restricted(
     session: &Session,
     mechanism: &Pkcs11Mechanism<'_>,
@@ -615,10 +639,11 @@ fn generate_pair(session: &Session, label: Vec<u8>, id: Vec<u8>) -> Result<(), H
             Attribute::Id(id.clone()),
         ]
     };
+
     let mechanism = Pkcs11Mechanism::RsaPkcsKeyPairGen;
     match session.generate_key_pair(&mechanism, &public(3072), &private) {
         Ok(_) => Ok(()),
-        // Some tokens, TPMs among them, stop at 2048 bits.
+        // Some tokens, including TPMs, support at most 2048 bits.
         Err(error) if classify(&error) == Pkcs11ErrorClass::Config => {
             session.generate_key_pair(&mechanism, &public(2048), &private)?;
             Ok(())
@@ -627,8 +652,7 @@ fn generate_pair(session: &Session, label: Vec<u8>, id: Vec<u8>) -> Result<(), H
     }
 }
 
-/// A key that was made here must be what was asked for; of an adopted one only the uses are required, because an
-/// operator may want to be able to back it up.
+/// Checks that the key can decrypt, and that a generated key is not exportable. An adopted key may be exportable, because an operator may want to back it up.
 fn check_attributes(
     session: &Session,
     key: &SealKey,
@@ -654,12 +678,14 @@ fn check_attributes(
             is_protected = false;
         }
     }
+
     match (is_protected, key.origin) {
         (true, _) => Ok(()),
         (false, KeyOrigin::Adopted) => {
             tracing::warn!(
                 label = key.label,
-                "the adopted seal key can be exported from the HSM (CKA_EXTRACTABLE, or not CKA_SENSITIVE)"
+                "the adopted seal key can be exported from the HSM (CKA_EXTRACTABLE, or not \
+                 CKA_SENSITIVE)"
             );
             Ok(())
         }
@@ -670,7 +696,7 @@ fn check_attributes(
     }
 }
 
-/// Modules say no more of this than "key type inconsistent", and not of which key.
+/// Checks that the HMAC key can sign and verify. Modules report this only as "key type inconsistent", without naming the key.
 fn check_hmac_attributes(
     session: &Session,
     key: &SealKey,
@@ -682,11 +708,12 @@ fn check_hmac_attributes(
     let uses = session.get_attributes(hmac, &[AttributeType::Sign, AttributeType::Verify])?;
     if uses.contains(&Attribute::Sign(false)) || uses.contains(&Attribute::Verify(false)) {
         return Err(misconfigured_fault(format!(
-            "the HMAC key labeled `{label}` needs CKA_SIGN and CKA_VERIFY, which pkcs11-tool sets with --usage-sign"
+            "the HMAC key labeled `{label}` needs CKA_SIGN and CKA_VERIFY, which pkcs11-tool sets \
+             with --usage-sign"
         )));
     }
     Ok(())
 }
 
-/// Making a key may take this many deadlines; some HSMs take long to find primes.
+/// The deadline for key generation, as a multiple of the call deadline. Some HSMs are slow to find primes.
 pub(crate) const KEYGEN_DEADLINE_FACTOR: u32 = 6;

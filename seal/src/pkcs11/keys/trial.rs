@@ -1,11 +1,11 @@
-//! Finds out by trying what a module really does with a key: its list of mechanisms promises more.
+//! Tests what a module actually supports for a key, because its mechanism list can claim more than it implements.
 //!
-//! In: a key's handles. Out: the [`EncryptMethod`] that it encrypts by; whether it is fit to be a seal key.
+//! In: a key's handles. Out: the [`EncryptMethod`] that works for it, and whether it qualifies as a seal key.
 //!
 //! Invariants
-//! - Only random values are encrypted here, and nothing of it is kept: a try with an IV of zeros gives nothing away.
-//! - Each try has a session of its own, one at a time: an error may spoil it, and some tokens have few.
-//! - Opening values never depends on a trial, so a key that may no longer encrypt still unseals.
+//! - Only random values are encrypted here, and no result is stored, so an attempt with an all-zero IV leaks nothing.
+//! - Each attempt has its own session, one at a time: an error may leave a session unusable, and some tokens have few.
+//! - Decryption never depends on a trial, so a key that may no longer encrypt can still unseal.
 
 use std::sync::PoisonError;
 
@@ -31,15 +31,15 @@ use crate::{
 };
 
 const AAD: &[u8] = b"strongroom-trial/1";
-/// As long as a data key.
+/// The length of a data key.
 const SHORT_VALUE_BYTES: usize = 32;
 
-/// What `fault` says if it may mean "not in this way"; `None`: the HSM or the connection is in trouble.
+/// Describes `fault` if it may mean that the attempted method is unsupported. Returns `None` if the HSM or the connection is failing.
 pub(crate) fn unsupported_reason(fault: &HsmFault) -> Option<String> {
     match fault {
         HsmFault::Final(HsmError::Misconfigured { why: reason }) => Some(reason.clone()),
         HsmFault::Final(_) => None,
-        // NSS asks for too little room for AES-GCM.
+        // NSS reports too small an output size for AES-GCM.
         HsmFault::Module(
             error @ Pkcs11Error::Pkcs11(RvError::BufferTooSmall | RvError::VendorDefined(_), _),
         ) => Some(describe_pkcs11_error(error)),
@@ -55,7 +55,7 @@ pub(crate) fn unsupported_reason(fault: &HsmFault) -> Option<String> {
     }
 }
 
-/// Settles how `key` encrypts on this connection, unless that is known.
+/// Detects how `key` encrypts on this connection, unless that is already cached.
 pub(crate) fn detect_encrypt_method(
     conn: &HsmConnection,
     key: &KeyHandles,
@@ -67,6 +67,7 @@ pub(crate) fn detect_encrypt_method(
     if key.method.get().is_some() {
         return Ok(());
     }
+
     let attempt = |method| try_method(conn, key, method);
     let try_local = || attempt(local_public_key_method(conn, key)?);
     let method = match (key.mechanism, conn.rsa_encrypt_local) {
@@ -78,6 +79,7 @@ pub(crate) fn detect_encrypt_method(
             fall_back_if_unsupported(attempt(EncryptMethod::SingleCall), try_local)
         }
     }?;
+
     key.method.get_or_init(|| {
         let description = match method {
             EncryptMethod::SingleCall => "C_Encrypt",
@@ -96,7 +98,7 @@ pub(crate) fn detect_encrypt_method(
     Ok(())
 }
 
-/// The message interface first: an IV made in the HSM is what FIPS 140-3 IG C.H asks for.
+/// Tries the message API first, because FIPS 140-3 IG C.H requires an IV that is generated in the HSM.
 fn detect_gcm_method(conn: &HsmConnection, key: &KeyHandles) -> Result<EncryptMethod, HsmFault> {
     let attempt = |method| try_method(conn, key, method);
     let info = conn
@@ -105,7 +107,7 @@ fn detect_gcm_method(conn: &HsmConnection, key: &KeyHandles) -> Result<EncryptMe
     if info.message_encrypt() {
         match attempt(EncryptMethod::MessageApi) {
             Ok(method) => return Ok(method),
-            // If it was an outage, the next try says so, too.
+            // If the cause was an outage, the next attempt reports it too.
             Err(fault) => tracing::debug!(
                 ?fault,
                 "the token offers C_EncryptMessage, but the call failed"
@@ -118,7 +120,7 @@ fn detect_gcm_method(conn: &HsmConnection, key: &KeyHandles) -> Result<EncryptMe
     fall_back_if_unsupported(result, || attempt(EncryptMethod::NoIv))
 }
 
-/// If neither works, the first failure counts: the unusual ways are refused with any code (no IV: `CKR_HOST_MEMORY` on NSS).
+/// Tries `second` if `first` is unsupported. If both fail, returns the first error, because modules reject the unusual methods with arbitrary codes (NSS returns `CKR_HOST_MEMORY` for a missing IV).
 fn fall_back_if_unsupported(
     first: Result<EncryptMethod, HsmFault>,
     second: impl FnOnce() -> Result<EncryptMethod, HsmFault>,
@@ -139,7 +141,7 @@ fn try_method(
         ..key.clone()
     };
     let first = round_trip(conn, &key, SHORT_VALUE_BYTES)?;
-    // In two sessions, so that a counter that starts anew in each is found, too.
+    // Each round trip has its own session, which also detects an IV counter that restarts in every session.
     if key.mechanism == Mechanism::AesGcm
         && round_trip(conn, &key, SHORT_VALUE_BYTES)?.iv == first.iv
     {
@@ -154,7 +156,8 @@ fn round_trip(
     len: usize,
 ) -> Result<SealCiphertext, HsmFault> {
     let session = conn.open_session(false)?;
-    let (key, value) = (key.in_session(&session), SecretBytes::random(len)?);
+    let key = key.in_session(&session);
+    let value = SecretBytes::random(len)?;
     let sealed = key.encrypt(AAD, &value)?;
     if !constant_time_eq(&key.decrypt(AAD, sealed.as_ref())?, &value) {
         return Err(misconfigured_fault(
@@ -181,6 +184,7 @@ fn local_public_key_method(
             "the HSM does not return the public key; set rsa_encrypt_local = false".to_owned(),
         ));
     };
+
     let strip_leading_zeros = |number: &[u8]| {
         number
             .iter()
@@ -194,24 +198,23 @@ fn local_public_key_method(
     })
 }
 
-/// What a key must do before a cluster depends on it: take the longest value that it will ever get, and notice a moved one.
+/// Checks a key before a cluster depends on it: it must handle the longest value that it will ever get, and reject one with other associated data.
 pub(crate) fn qualify_key(conn: &HsmConnection, key: &KeyHandles) -> Result<(), HsmFault> {
     detect_encrypt_method(conn, key)?;
     let is_rsa = key.mechanism == Mechanism::RsaOaep;
-    let sealed = round_trip(
-        conn,
-        key,
-        if is_rsa {
-            SHORT_VALUE_BYTES
-        } else {
-            MAX_WHOLE_VALUE_BYTES
-        },
-    )?;
+    let len = if is_rsa {
+        SHORT_VALUE_BYTES
+    } else {
+        MAX_WHOLE_VALUE_BYTES
+    };
+    let sealed = round_trip(conn, key, len)?;
+
+    // OAEP without an HMAC key authenticates nothing.
     if is_rsa && key.hmac.is_none() {
         return Ok(());
     }
     let session = conn.open_session(false)?;
-    // Modules refuse with all sorts of codes.
+    // Any error counts as a rejection, because modules use many different codes.
     if key
         .in_session(&session)
         .decrypt(b"elsewhere", sealed.as_ref())

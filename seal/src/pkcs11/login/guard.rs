@@ -1,20 +1,17 @@
-//! The PIN guard: says whether the PIN may be tried, and remembers on disk what became of it, restart or not.
+//! The PIN guard: decides whether a PIN may be tried, and records the outcome on disk so that it survives restarts.
 //!
-//! A token locks itself after a few wrong PINs, sometimes after one, and only its security officer can undo that. So it is
-//! on disk that a login begins before one does:
+//! A token locks itself after a few wrong PINs, sometimes after one, and only its security officer can unlock it. So each login is recorded on disk before it begins:
 //!
 //! ```text
-//! begin: verdict (record × token's flags) allows it ─► "one more without an outcome" is durable ─► C_Login ─► settle
+//! begin: history and token flags allow it ─► attempt is durable ─► C_Login ─► record_outcome
 //! ```
 //!
 //! Invariants
-//! - No login without that note. Where it cannot be written, none is tried.
-//! - A refused PIN is not tried again. A login without a known outcome (the process died, or the HSM answered with a code that only
-//!   its vendor knows) is followed by one more at most, and only if the token says that no wrong PIN was counted. Then an operator
-//!   decides ([`reset`]).
-//! - Nor is it tried under another guard of this node: they share a record for each token (`rejected`).
-//! - Logins that fail for any other reason are repeated after growing pauses: some modules answer a wrong PIN like an outage.
-//! - What this process knows counts for more than the file, which may have become unwritable; only a reset counts for more.
+//! - If the attempt cannot be recorded, no login is tried.
+//! - A rejected PIN is not tried again. A login with an unknown outcome (the process died, or the HSM returned a vendor-specific code) is retried at most once, and only if the token reports no wrong PIN. After that, an operator must [`reset`] the guard.
+//! - A rejected PIN is not tried under another guard of this node either: the guards share a record for each token (`rejected`).
+//! - Logins that fail for any other reason are retried with increasing backoff, because some modules report a wrong PIN like an outage.
+//! - This process's in-memory state takes precedence over the file, which may have become unwritable. Only a reset overrides it.
 
 use std::{
     fs, io,
@@ -40,27 +37,28 @@ use crate::{
     secret::SecretString,
 };
 
-/// Logins in a row without a known outcome.
+/// Maximum number of consecutive logins with an unknown outcome.
 const MAX_UNKNOWN_OUTCOMES: u8 = 2;
-/// Before the one more login after an outcome that nobody knows: long enough for most HSMs to start again. Also before a login tells
-/// whether a token is still locked whose flags do not say; doubled each time, as the HSM may report every one.
+/// The delay before the single retry after an unknown outcome, long enough for most HSMs to restart.
+///
+/// Also the delay before a login checks whether a token without PIN flags is still locked. That delay doubles each time, because the HSM may log every attempt.
 pub(crate) const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 const MAX_LOGIN_RETRY_DELAY: Duration = Duration::from_secs(60 * 60);
-/// After the first, second, … login in a row that failed without a verdict on the PIN. The last pause repeats.
+/// The delays after consecutive logins that failed without a verdict on the PIN. The last one repeats.
 const BACKOFF_SECONDS: [u64; 6] = [0, 5, 60, 120, 300, 900];
-/// The first of those pauses that follows an [`HsmLoginOutcome::Suspect`].
+/// The minimum index into [`BACKOFF_SECONDS`] after an [`HsmLoginOutcome::Suspect`].
 const SUSPECT_BACKOFF_INDEX: usize = 2;
 /// How long a change from another process waits for the lock. A node takes it at every connection attempt, also with a blocked PIN.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What the token says about its user PIN.
+/// The state of the user PIN, as the token's flags report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PinFlags {
-    /// No wrong PIN since the last good login.
+    /// No wrong PIN since the last successful login.
     Good,
-    /// A wrong PIN was entered since.
+    /// A wrong PIN was entered since the last successful login.
     CountLow,
-    /// One more locks it.
+    /// One more wrong PIN locks the token.
     FinalTry,
     Locked,
 }
@@ -79,39 +77,39 @@ impl PinFlags {
     }
 }
 
-/// What is known about earlier logins, where it matters for the next.
+/// The outcome of earlier logins, as far as it affects the next one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PinHistory {
-    /// Nothing speaks against this PIN.
+    /// No rejection or unknown outcome is recorded.
     Clean,
-    /// Other PINs were refused: the token's count of wrong ones is explained.
+    /// Other PINs were rejected, which explains the token's wrong-PIN count.
     OtherPinsRejected,
-    /// An operator asked for another try.
+    /// An operator has allowed another attempt.
     Reset,
     /// One login ended without a known outcome.
     OneUnknownOutcome,
-    /// So did the one more that followed.
+    /// The retry also ended without a known outcome.
     TwoUnknownOutcomes,
-    /// This PIN was refused.
+    /// This PIN was rejected.
     Rejected,
 }
 
-/// Why there is no login.
+/// Why a login is not allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LoginBlockReason {
     /// The token must be unlocked.
     Locked,
-    /// Somebody must log in elsewhere, or an operator say so.
+    /// Cleared by a successful login with another tool, or by a reset.
     WrongPinElsewhere,
-    /// Somebody must log in elsewhere.
+    /// Cleared only by a successful login with another tool.
     FinalTry,
-    /// An operator must say so.
+    /// Cleared by a reset.
     UnknownOutcome,
-    /// Another PIN is needed, or an operator must say so.
+    /// Cleared by configuring another PIN, or by a reset.
     PinRejected,
 }
 
-/// Whether a login may be tried.
+/// Decides whether a login may be tried.
 fn check_login_allowed(history: PinHistory, flags: PinFlags) -> Result<(), LoginBlockReason> {
     match (history, flags) {
         (PinHistory::Rejected, _) => Err(LoginBlockReason::PinRejected),
@@ -130,18 +128,18 @@ fn check_login_allowed(history: PinHistory, flags: PinFlags) -> Result<(), Login
     }
 }
 
-/// What a login's answer says about the PIN.
+/// What the result of C_Login shows about the PIN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HsmLoginOutcome {
     Accepted,
     Refused,
-    /// The token takes none: this one need not be wrong.
+    /// The token accepts no PIN, so this one is not necessarily wrong.
     Locked,
-    /// The HSM or the session is in trouble; the PIN was not judged.
+    /// The HSM or the session failed, and the PIN was not checked.
     NotJudged,
-    /// `CKR_USER_TYPE_INVALID`: NetHSM's module answers so to a wrong PIN, and also when it cannot reach the HSM.
+    /// `CKR_USER_TYPE_INVALID`, which NetHSM's module returns both for a wrong PIN and when it cannot reach the HSM.
     Suspect,
-    /// A code that nobody but the vendor knows.
+    /// A vendor-specific or unknown code.
     Unknown,
 }
 
@@ -167,10 +165,9 @@ pub(super) fn classify_login(result: &Result<(), Pkcs11Error>) -> HsmLoginOutcom
     }
 }
 
-/// Lets the configured PIN be tried once more; what `strongroom operator seal-reset-pin-guard` does.
+/// Allows one more attempt with the configured PIN. Implements `strongroom operator seal-reset-pin-guard`.
 ///
-/// `path` is the guard file; `false` when its folder is not there, so that nothing can have been refused. The file then belongs to
-/// whom the folder belongs to, since it is often root who says so.
+/// `path` is the guard file. Returns `false` if its directory does not exist, in which case no PIN can have been rejected. The new file gets the directory's owner, because the command is often run as root.
 ///
 /// # Errors
 /// When the file cannot be replaced, or a login does not finish within five seconds.
@@ -178,12 +175,14 @@ pub fn reset(path: &Path) -> io::Result<bool> {
     if !parent_dir(path).try_exists()? {
         return Ok(false);
     }
+
     let _lock = acquire_login_lock(path, LOCK_TIMEOUT)?;
     rejected::clear(parent_dir(path))?;
-    // Whatever it held, even if it cannot be parsed: this is the operator's way out.
+    // Overwrite the file without reading it, so that an operator can also recover from an unparsable one.
     let mut file = PinGuardFile::new()?;
     file.retry = true;
     file.save(path)?;
+
     let owner = fs::metadata(parent_dir(path))?;
     if fs::metadata(path)?.uid() != owner.uid() {
         std::os::unix::fs::chown(path, Some(owner.uid()), Some(owner.gid()))?;
@@ -191,7 +190,7 @@ pub fn reset(path: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Whether the guard at `path`, which is another process's, would allow a login.
+/// Checks that the guard at `path`, which belongs to another process, would allow a login.
 pub(crate) fn check_other_guard(
     path: &Path,
     token: &str,
@@ -206,7 +205,7 @@ pub(crate) fn check_other_guard(
     check_login_allowed(history, flags).map_err(|reason| guard.blocked_error(reason))
 }
 
-/// Tells the guard at `path`, which is another process's, if `answer` is a refusal.
+/// If `result` is a PIN rejection, records it in the guard at `path`, which belongs to another process.
 pub(crate) fn record_in_other_guard(
     path: &Path,
     token: &str,
@@ -234,7 +233,7 @@ impl PinGuardFile {
         })
     }
 
-    /// With one more login that has no outcome yet.
+    /// Returns a copy that counts one more login with an unknown outcome.
     fn with_login_in_flight(&self) -> Self {
         Self {
             unsettled: self.unsettled.saturating_add(1).min(MAX_UNKNOWN_OUTCOMES),
@@ -247,32 +246,32 @@ impl PinGuardFile {
 /// The PIN guard of one node.
 pub(crate) struct PinGuard {
     path: PathBuf,
-    /// What the file says, or should.
+    /// The contents that the file has, or would have if the last write had succeeded.
     cached: Option<PinGuardFile>,
-    /// Whether `known` was written, so that a difference in the file is another process's doing.
+    /// Whether `cached` was written, in which case a difference in the file comes from another process.
     is_saved: bool,
     /// Whether a login of this process has succeeded.
     pub(super) has_logged_in: bool,
-    /// No login before that time, and why.
+    /// Logins fail with this error until this time.
     blocked_until: Option<(Instant, HsmError)>,
-    /// Logins in a row that a locked token has answered.
+    /// Number of consecutive logins that found the token locked.
     locked_logins: u32,
     /// Index into [`BACKOFF_SECONDS`] for the next login that fails without a verdict.
     backoff_index: usize,
-    /// What the HSM answered to the last login that failed, in parentheses.
+    /// The HSM's return code for the last failed login, in parentheses, for messages.
     last_error_code: String,
-    /// `Some` for the PINs of managed keys: whether they are new ones.
+    /// For the PIN of a managed key, whether no token has accepted it yet. `None` for a seal's PIN.
     client_pin_is_new: Option<bool>,
 }
 
-/// A login that is on disk as begun, and not [settled](Login::record_outcome) yet.
+/// A login whose start is recorded on disk, and whose [outcome](HsmLoginAttempt::record_outcome) is not.
 #[must_use]
 pub(crate) struct HsmLoginAttempt<'a> {
     guard: &'a mut PinGuard,
     token: &'a str,
     pin: &'a SecretString,
     file_before: PinGuardFile,
-    /// Others wait.
+    /// Blocks other logins under this guard.
     _lock: fs::File,
 }
 
@@ -291,10 +290,10 @@ impl PinGuard {
         }
     }
 
-    /// Keeps others from logging in. One who is at it, another seal of this node for one, is waited for up to `patience`.
+    /// Takes the lock that excludes other logins. Waits up to `timeout` for one in progress, such as that of another seal of this node.
     ///
     /// # Errors
-    /// It takes longer, or the guard's folder cannot be used.
+    /// If the wait times out, or the guard's directory cannot be used.
     pub(crate) fn acquire_lock(&self, timeout: Duration) -> Result<LoginLock, HsmError> {
         acquire_login_lock(&self.path, timeout).map_err(|error| self.lock_error(&error))
     }
@@ -307,16 +306,16 @@ impl PinGuard {
         }
     }
 
-    /// The error for a PIN that the token has rejected, under whichever guard. `is_client`: it is a registered managed key's.
+    /// Returns the error for a PIN that the token has already rejected under any guard. `is_client` is set for the PIN of a registered managed key.
     pub(super) fn already_rejected(&mut self, is_client: bool) -> HsmError {
         self.client_pin_is_new = is_client.then_some(false);
         self.blocked_error(LoginBlockReason::PinRejected)
     }
 
-    /// Writes down that a login begins, durably, if nothing speaks against trying `pin` at `token` (serial and label).
+    /// Durably records the start of a login, if `pin` may be tried on `token` (its serial number and label).
     ///
     /// # Errors
-    /// Why there must be no login now.
+    /// The reason why no login is allowed now.
     pub(crate) fn begin<'a>(
         &'a mut self,
         lock: LoginLock,
@@ -328,13 +327,14 @@ impl PinGuard {
         let history = file_before.history(token, pin);
         let history = history.map_err(|error| self.io_error(&error))?;
         let history = match (history, self.client_pin_is_new) {
-            // A client could go on with one PIN after another.
+            // Otherwise a client could try one PIN after another.
             (PinHistory::OtherPinsRejected, Some(true)) => PinHistory::Rejected,
             (PinHistory::OneUnknownOutcome, Some(true)) => PinHistory::TwoUnknownOutcomes,
-            // Nor shall a client's wrong PIN, which the token has counted, stop the keys that work.
+            // A client's wrong PIN, which the token has counted, must not block the keys that work.
             (PinHistory::Clean, Some(false)) => PinHistory::OtherPinsRejected,
             (history, _) => history,
         };
+
         if let Err(reason) = check_login_allowed(history, flags) {
             return Err(self.blocked_error(reason));
         }
@@ -343,6 +343,7 @@ impl PinGuard {
         {
             return Err(blocked_error.clone());
         }
+
         let written = file_before.with_login_in_flight().save(&self.path);
         written.map_err(|error| self.io_error(&error))?;
         Ok(HsmLoginAttempt {
@@ -354,7 +355,7 @@ impl PinGuard {
         })
     }
 
-    /// As [`PinGuard::begin`] for the PIN of a managed key. `is_new`: no token has accepted it yet.
+    /// Like [`PinGuard::begin`], for the PIN of a managed key. `is_new` is set if no token has accepted it yet.
     pub(crate) fn begin_for_client<'a>(
         &'a mut self,
         lock: LoginLock,
@@ -367,12 +368,12 @@ impl PinGuard {
         self.begin(lock, token, pin, flags)
     }
 
-    /// What is known of earlier logins; a reset makes this process forget what it knew.
+    /// Merges the file with the in-memory state. If the guard was reset, discards the in-memory state instead.
     fn load_latest(&mut self) -> io::Result<PinGuardFile> {
         let stored = PinGuardFile::load(&self.path)?;
         let was_reset = |stored: &PinGuardFile| {
             let cached = self.cached.as_ref();
-            // Not by `retry`: another process may have used it up.
+            // Detect a reset by the new salt, not by `retry`, which another process may have consumed.
             cached.is_some_and(|cached| stored.salt != cached.salt)
         };
         if stored.as_ref().is_some_and(was_reset) {
@@ -382,13 +383,15 @@ impl PinGuard {
                 ..Self::new(std::mem::take(&mut self.path))
             };
         }
+
         match (&self.cached, stored) {
             (Some(cached), stored) => {
-                // Another process of this node may have been refused meanwhile, or have died in a login.
+                // Meanwhile, another process of this node may have had a PIN rejected, or died during a login.
                 let mut cached = cached.clone();
                 if let Some(stored) = stored {
                     if self.is_saved {
-                        (cached.unsettled, cached.retry) = (stored.unsettled, stored.retry);
+                        cached.unsettled = stored.unsettled;
+                        cached.retry = stored.retry;
                     }
                     stored
                         .refused
@@ -415,45 +418,59 @@ impl PinGuard {
             self.path.display()
         );
         let code = &self.last_error_code;
+
         let message = match reason {
             LoginBlockReason::Locked => {
-                // The token will tell when that is over.
+                // The token's flags will show when it is unlocked.
                 self.blocked_until = None;
                 return pin_locked_error();
             }
-            LoginBlockReason::FinalTry if self.client_pin_is_new.is_some() => "one more wrong PIN would lock the token; log in once with the correct PIN using another tool".to_owned(),
-            LoginBlockReason::WrongPinElsewhere | LoginBlockReason::UnknownOutcome | LoginBlockReason::PinRejected if self.client_pin_is_new.is_some() => format!(
-                "this PIN or an earlier one was not accepted{code}, and more tries could lock the token; check the PIN, and have an \
-                 operator run `strongroom operator seal-reset-pin-guard -kms-library=NAME` on this node (for a new PIN: the leader)"
-            ),
+            LoginBlockReason::FinalTry if self.client_pin_is_new.is_some() => {
+                "one more wrong PIN would lock the token; log in once with the correct PIN using \
+                 another tool"
+                    .to_owned()
+            }
+            LoginBlockReason::WrongPinElsewhere
+            | LoginBlockReason::UnknownOutcome
+            | LoginBlockReason::PinRejected
+                if self.client_pin_is_new.is_some() =>
+            {
+                format!(
+                    "this PIN or an earlier one was not accepted{code}, and more tries could lock \
+                     the token; check the PIN, and have an operator run `strongroom operator \
+                     seal-reset-pin-guard -kms-library=NAME` on this node (for a new PIN: the \
+                     leader)"
+                )
+            }
             LoginBlockReason::WrongPinElsewhere => format!(
-                "a wrong PIN was entered on this token; check the PIN, then log in once with it using another tool, or \
-                 {reset_hint}, or set ignore_pin_flags"
+                "a wrong PIN was entered on this token; check the PIN, then log in once with it \
+                 using another tool, or {reset_hint}, or set ignore_pin_flags"
             ),
             LoginBlockReason::FinalTry => {
-                "one more wrong PIN would lock the token; log in once with the correct PIN using another tool, or set \
-                 ignore_pin_flags"
+                "one more wrong PIN would lock the token; log in once with the correct PIN using \
+                 another tool, or set ignore_pin_flags"
                     .to_owned()
             }
             LoginBlockReason::UnknownOutcome => format!(
-                "the outcome of the last login is unknown, because this process exited during it or the HSM returned a \
-                 vendor-specific code{code}, and another attempt could lock the token; verify the PIN on the HSM, then {reset_hint}"
+                "the outcome of the last login is unknown, because this process exited during it \
+                 or the HSM returned a vendor-specific code{code}, and another attempt could lock \
+                 the token; verify the PIN on the HSM, then {reset_hint}"
             ),
             LoginBlockReason::PinRejected => format!(
-                "the token rejected it{code}; correct it in the configuration and reload or restart, or, if the PIN is correct \
-                 and the HSM has been fixed, {reset_hint}"
+                "the token rejected it{code}; correct it in the configuration and reload or \
+                 restart, or, if the PIN is correct and the HSM has been fixed, {reset_hint}"
             ),
         };
         HsmError::PinRefused { why: message }
     }
 
-    /// No login for `pause`, unless this node is restarted or the guard is reset.
+    /// Blocks logins for `delay`, unless the node is restarted or the guard is reset. Returns `error`.
     fn block_for(&mut self, delay: Duration, error: HsmError) -> HsmError {
         self.blocked_until = Some((Instant::now() + delay, error.clone()));
         error
     }
 
-    /// Holds the next login back after one that failed without a verdict on the PIN.
+    /// Delays the next login after one that failed without a verdict on the PIN.
     fn back_off(&mut self, error: Pkcs11Error) -> HsmError {
         let seconds = BACKOFF_SECONDS.get(self.backoff_index).copied();
         self.backoff_index = (self.backoff_index + 1).min(BACKOFF_SECONDS.len() - 1);
@@ -461,8 +478,9 @@ impl PinGuard {
             return into_hsm_error(error.into());
         };
         let reason = format!(
-            "the login failed{}; some modules report a wrong PIN that way, so check the PIN and the connection. The next login \
-             attempt is in {seconds} seconds, or after a restart or `strongroom operator seal-reset-pin-guard`",
+            "the login failed{}; some modules report a wrong PIN that way, so check the PIN and \
+             the connection. The next login attempt is in {seconds} seconds, or after a restart or \
+             `strongroom operator seal-reset-pin-guard`",
             self.last_error_code
         );
         let reason = if classify(&error) == Pkcs11ErrorClass::Config {
@@ -496,30 +514,37 @@ fn is_token_or_session_gone(error: &Pkcs11Error) -> bool {
 
 fn pin_locked_error() -> HsmError {
     unavailable(
-        "the token's user PIN is locked; its security officer must unlock it, then this node resumes automatically",
+        "the token's user PIN is locked; its security officer must unlock it, then this node \
+         resumes automatically",
     )
 }
 
 impl HsmLoginAttempt<'_> {
-    /// Writes down what came of it. If that fails, this process remembers, and a later one finds a login without an outcome.
+    /// Records the outcome of the login. If the write fails, this process keeps the outcome in memory, and a later process finds a login with an unknown outcome.
     ///
     /// # Errors
-    /// When nobody is logged in.
+    /// If the login did not succeed.
     pub(crate) fn record_outcome(self, result: Result<(), Pkcs11Error>) -> Result<(), HsmError> {
         let mut outcome = classify_login(&result);
-        // Each new PIN of a managed key gets a guard of its own, so only the file can keep a client from trying more.
+        // Each new PIN of a managed key gets its own `PinGuard`, so only the file can keep a client from trying more PINs.
         if outcome == HsmLoginOutcome::Suspect && self.guard.client_pin_is_new == Some(true) {
             outcome = HsmLoginOutcome::Unknown;
         }
+
         let file_after = self.file_after(outcome);
         let guard = self.guard;
         let saved = file_after.save(&guard.path);
         guard.is_saved = saved.is_ok();
         if let Err(error) = saved {
-            tracing::error!(%error, ?outcome, "failed to record the outcome of a login in the PIN guard");
+            tracing::error!(
+                %error,
+                ?outcome,
+                "failed to record the outcome of a login in the PIN guard"
+            );
         }
         let is_final_attempt = file_after.unsettled >= MAX_UNKNOWN_OUTCOMES;
         guard.cached = Some(file_after);
+
         if outcome != HsmLoginOutcome::Locked {
             guard.locked_logins = 0;
         }
@@ -527,6 +552,7 @@ impl HsmLoginAttempt<'_> {
             guard.backoff_index = 0;
             guard.has_logged_in = true;
         }
+
         let Err(error) = result else { return Ok(()) };
         guard.last_error_code = format!(" ({})", describe_pkcs11_error(&error));
         Err(match outcome {
@@ -550,8 +576,8 @@ impl HsmLoginAttempt<'_> {
             }
             HsmLoginOutcome::Unknown => {
                 let reason = format!(
-                    "the login returned a vendor-specific code{}; one more attempt follows in {} minutes, or when this node is \
-                     restarted, if the token reports no wrong PIN",
+                    "the login returned a vendor-specific code{}; one more attempt follows in {} \
+                     minutes, or when this node is restarted, if the token reports no wrong PIN",
                     guard.last_error_code,
                     LOGIN_RETRY_DELAY.as_secs() / 60
                 );
@@ -560,7 +586,7 @@ impl HsmLoginAttempt<'_> {
         })
     }
 
-    /// What the file says from now on.
+    /// Returns the contents of the guard file after `outcome`.
     fn file_after(&self, outcome: HsmLoginOutcome) -> PinGuardFile {
         let mut file = self.file_before.clone();
         match outcome {
@@ -574,7 +600,7 @@ impl HsmLoginAttempt<'_> {
                 file.retry = false;
                 match self.file_before.pin_tag(self.token, self.pin) {
                     Ok(tag) => file.add_rejected_tag(tag),
-                    // Rather no PIN at all than this one again.
+                    // Without a tag, block all PINs rather than risk retrying this one.
                     Err(_) => file.unsettled = MAX_UNKNOWN_OUTCOMES,
                 }
             }
@@ -701,7 +727,7 @@ mod tests {
         }
     }
 
-    /// What follows a login, by its answer: the record that this process and a later one go by, whatever could be written.
+    /// The history that this process and a later one see after each login result, whether or not the file could be written.
     #[test]
     fn what_follows_an_answer() {
         let refused = [PinHistory::Rejected; 3];

@@ -1,8 +1,6 @@
-//! The file of a [PIN guard](super::guard), and the lock on its folder.
+//! The file of a [PIN guard](super::guard), and the lock on its directory.
 //!
-//! The file is JSON, mode 0600: `{format, salt, refused: [tag…], unsettled, retry}`. A refused PIN is often a typo of the right
-//! one, so a tag is argon2id over token and PIN cut to 3 bytes: it tells that a PIN is *probably* the same and is no
-//! oracle for guessing one. A login in flight leaves no tag at all, as its PIN is most likely right.
+//! The file is JSON, mode 0600: `{format, salt, refused: [tag…], unsettled, retry}`. A rejected PIN is often a typo of the right one, so a tag is Argon2id over token and PIN, truncated to 3 bytes. It shows that a PIN is *probably* the same, but is not an oracle for guessing one. A login in flight leaves no tag, because its PIN is most likely right.
 
 use std::{
     fs,
@@ -20,9 +18,9 @@ use crate::secret::{SecretString, fill_random};
 const FORMAT: u32 = 1;
 pub(super) const TAG_LEN: usize = 3;
 const SALT_LEN: usize = 16;
-/// Refused PINs that are remembered; the oldest is forgotten first.
+/// Maximum number of rejected PINs in a file. The oldest is evicted first.
 const MAX_TAGS: usize = 64;
-/// A guard file is small; anything larger is not one.
+/// A larger file cannot be a guard file.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -30,11 +28,12 @@ const MAX_FILE_BYTES: u64 = 64 * 1024;
 pub(super) struct PinGuardFile {
     pub(super) format: u32,
     pub(super) salt: String,
+    /// The tags of rejected PINs, oldest first.
     pub(super) refused: Vec<String>,
-    /// Logins in a row that began and of which nobody knows how they ended.
+    /// Number of consecutive logins that began and whose outcome is unknown.
     #[serde(default)]
     pub(super) unsettled: u8,
-    /// Set by [`reset`](super::guard::reset): one try is allowed even if the token says that a wrong PIN was entered.
+    /// Set by [`reset`](super::guard::reset): one attempt is allowed even if the token reports a wrong PIN.
     pub(super) retry: bool,
 }
 
@@ -70,7 +69,7 @@ impl PinGuardFile {
         Ok(Some(file))
     }
 
-    /// Atomic and durable on return.
+    /// Replaces the file atomically. The write is durable when this returns.
     pub(super) fn save(&self, path: &Path) -> io::Result<()> {
         let temporary = path.with_extension("tmp");
         let mut file = fs::OpenOptions::new()
@@ -87,7 +86,7 @@ impl PinGuardFile {
 
     pub(super) fn pin_tag(&self, token: &str, pin: &SecretString) -> io::Result<String> {
         let salt = hex::decode(&self.salt).map_err(io::Error::other)?;
-        // Length first, so that token and PIN cannot run into each other.
+        // The length prefix makes the boundary between token and PIN unambiguous.
         let mut input = zeroize::Zeroizing::new(Vec::new());
         input.extend_from_slice(&(token.len() as u64).to_be_bytes());
         input.extend_from_slice(token.as_bytes());
@@ -107,7 +106,7 @@ impl PinGuardFile {
     }
 
     pub(super) fn has_rejected(&self, token: &str, pin: &SecretString) -> io::Result<bool> {
-        // Its hash is slow.
+        // Skip the slow hash if there are no tags.
         Ok(!self.refused.is_empty() && self.refused.contains(&self.pin_tag(token, pin)?))
     }
 
@@ -120,10 +119,10 @@ impl PinGuardFile {
     }
 }
 
-/// Nobody else logs in while this is held.
+/// Excludes other logins while it is held.
 pub(crate) struct LoginLock {
     pub(super) file: fs::File,
-    /// Somebody else has logged in a moment ago: what the token said of its PIN before may not be true any more.
+    /// Whether another login held the lock first, in which case PIN flags that were read earlier may be stale.
     pub(crate) has_waited: bool,
 }
 
@@ -134,7 +133,7 @@ pub(super) fn parent_dir(path: &Path) -> &Path {
     }
 }
 
-/// Keeps other processes from logging in, and from resetting, until it is dropped.
+/// Locks the directory of `path`, which blocks logins and resets by other processes until the result is dropped.
 fn try_lock_dir(path: &Path) -> io::Result<fs::File> {
     let folder = fs::File::open(parent_dir(path))?;
     folder.try_lock().map_err(|error| match error {
@@ -149,7 +148,8 @@ fn try_lock_dir(path: &Path) -> io::Result<fs::File> {
 
 /// Takes the lock, waiting up to `timeout` for its holder.
 pub(super) fn acquire_login_lock(path: &Path, timeout: Duration) -> io::Result<LoginLock> {
-    let (started, mut has_waited) = (Instant::now(), false);
+    let started = Instant::now();
+    let mut has_waited = false;
     loop {
         match try_lock_dir(path) {
             Err(error)

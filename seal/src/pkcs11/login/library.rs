@@ -1,6 +1,6 @@
 //! Loads and initializes the PKCS#11 library.
 //!
-//! Invariant: the library is loaded once and stays: its last drop would unload code that may still run.
+//! Invariant: the library is loaded once and never unloaded, because dropping its last handle would unload code that may still be running.
 
 use std::{
     fs,
@@ -15,7 +15,7 @@ use cryptoki::{
 
 use crate::error::{HsmError, describe_pkcs11_error, misconfigured, unavailable};
 
-/// Whether the module can be called from several threads.
+/// Which side synchronizes calls from several threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ModuleLocking {
     ByModule,
@@ -29,7 +29,8 @@ pub(crate) fn load(path: &Path) -> Result<Pkcs11, HsmError> {
         misconfigured(match &error {
             Pkcs11Error::MissingSymbol(_) => {
                 format!(
-                    "{display_path} is a library, but not a PKCS#11 module (it has no C_GetFunctionList)"
+                    "{display_path} is a library, but not a PKCS#11 module (it has no \
+                     C_GetFunctionList)"
                 )
             }
             Pkcs11Error::LibraryLoading(source) => {
@@ -52,7 +53,7 @@ pub(crate) fn load(path: &Path) -> Result<Pkcs11, HsmError> {
     })
 }
 
-/// A library runs with our rights, so its path must be a real one that not everybody may write to.
+/// Resolves the module's path. A library runs with this process's privileges, so it must be a regular file that is not world-writable.
 pub(crate) fn checked_path(lib: &Path) -> Result<PathBuf, HsmError> {
     if !lib.as_os_str().as_encoded_bytes().contains(&b'/') {
         return Err(misconfigured(format!(
@@ -77,7 +78,7 @@ pub(crate) fn checked_path(lib: &Path) -> Result<PathBuf, HsmError> {
     Ok(path)
 }
 
-/// C_Initialize.
+/// Calls C_Initialize with OS locking, or without it if the module cannot lock.
 pub(crate) fn initialize(
     pkcs11: &Pkcs11,
     parameters: Option<&str>,
@@ -95,16 +96,18 @@ pub(crate) fn initialize(
     }
 }
 
-/// The codes of C_Initialize say little by themselves; these were seen on NSS and opencryptoki.
+/// Adds advice to the uninformative codes of C_Initialize. These cases were observed on NSS and opencryptoki.
 fn initialization_error(error: &Pkcs11Error) -> HsmError {
     let code = describe_pkcs11_error(error);
     if matches!(error, Pkcs11Error::Pkcs11(RvError::ArgumentsBad, _)) {
         return misconfigured(format!(
-            "the module needs other parameters to start ({code}); NSS requires module_parameters, and most other modules reject them"
+            "the module needs other parameters to start ({code}); NSS requires module_parameters, \
+             and most other modules reject them"
         ));
     }
     unavailable(format!(
-        "the module does not start ({code}); check that it finds its configuration, that its daemon or device is running, and \
-         that this user can access it (group membership; PrivateIPC and PrivateDevices of the systemd unit)"
+        "the module does not start ({code}); check that it finds its configuration, that its \
+         daemon or device is running, and that this user can access it (group membership; \
+         PrivateIPC and PrivateDevices of the systemd unit)"
     ))
 }

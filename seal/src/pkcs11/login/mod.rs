@@ -1,4 +1,4 @@
-//! From a configuration to a logged-in token.
+//! Loads the module, selects the configured token and logs in under the PIN guard.
 
 pub mod guard;
 mod guard_file;

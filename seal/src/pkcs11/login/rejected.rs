@@ -1,15 +1,15 @@
 //! The PINs that a token has rejected, shared by all logins of a node: seals, managed keys and their helper processes.
 //!
-//! Each token has a folder in the data directory. Its files have the format of the [guard](super::guard_file) and hold only tags:
+//! Each token has a subdirectory in the data directory. Its files have the format of the [guard](super::guard_file) and hold only tags:
 //!
 //! | File | Holds | Until |
 //! |---|---|---|
-//! | named after a seal's guard | PINs that only this seal has had, and that it has not seen work | the seal logs in: it may have got a new PIN too early |
+//! | named after a seal's guard | PINs that only this seal has used, and that never worked for it | the seal logs in, because it may have received a new PIN too early |
 //! | `lasting` | all others | a reset |
 //!
 //! Invariants
-//! - One login at a time for each token. The lock is `flock` on its folder, so it ends with its process; other tokens never wait for it.
-//! - It is taken before a guard's lock.
+//! - One login at a time for each token. The lock is `flock` on its directory, so it is released when its process exits. Other tokens never wait for it.
+//! - This lock is taken before a guard's lock.
 
 use std::{
     fs, io,
@@ -26,7 +26,7 @@ use crate::secret::SecretString;
 const REJECTED_PINS_DIR: &str = "hsm-rejected-pins";
 const PERMANENT_FILE: &str = "lasting";
 
-/// One token's record. Nobody else on this node logs in to that token while it is held.
+/// The rejected PINs of one token. No other login to that token starts on this node while this is held.
 pub(super) struct RejectedPins<'a> {
     token: &'a str,
     permanent_file: PathBuf,
@@ -36,7 +36,7 @@ pub(super) struct RejectedPins<'a> {
 }
 
 impl<'a> RejectedPins<'a> {
-    /// Waits up to `timeout` for another login to `token`. `seal_guard`: that of the seal which logs in.
+    /// Waits up to `timeout` for another login to `token`. `seal_guard` is the guard file of the seal that logs in, or `None` for managed keys.
     pub(super) fn lock(
         data_dir: &Path,
         token: &'a str,
@@ -57,7 +57,7 @@ impl<'a> RejectedPins<'a> {
         })
     }
 
-    /// Whether the token has rejected `pin`. If it was another seal's, it is kept from now on: this caller still has it.
+    /// Whether the token has rejected `pin`. A rejection found in another seal's file is made permanent, because this caller still uses the PIN.
     pub(super) fn contains(&self, pin: &SecretString) -> io::Result<bool> {
         if self.file_contains(&self.permanent_file, pin)? {
             return Ok(true);
@@ -73,10 +73,12 @@ impl<'a> RejectedPins<'a> {
         Ok(false)
     }
 
-    /// Records a rejection. `has_worked`: the token has accepted `pin` before.
+    /// Records a rejection. `was_accepted_before` is set if the token has accepted `pin` earlier.
     pub(super) fn add(&self, pin: &SecretString, was_accepted_before: bool) -> io::Result<()> {
-        let seal_file = self.seal_file.as_ref().filter(|_| !was_accepted_before);
-        self.add_to(seal_file.unwrap_or(&self.permanent_file), pin)
+        match &self.seal_file {
+            Some(seal_file) if !was_accepted_before => self.add_to(seal_file, pin),
+            Some(_) | None => self.add_to(&self.permanent_file, pin),
+        }
     }
 
     /// Records a successful login.
@@ -93,7 +95,7 @@ impl<'a> RejectedPins<'a> {
     }
 }
 
-/// Forgets the rejected PINs of all tokens. The folders stay, because they are the locks.
+/// Deletes the rejected PINs of all tokens. The directories remain, because they serve as the locks.
 pub(crate) fn clear(data_dir: &Path) -> io::Result<()> {
     let tokens = match fs::read_dir(data_dir.join(REJECTED_PINS_DIR)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -107,7 +109,7 @@ pub(crate) fn clear(data_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The files of one token, without any that is half written.
+/// Lists the files of one token, except partially written temporary files.
 fn list_files(token_dir: &Path) -> io::Result<Vec<PathBuf>> {
     let paths = fs::read_dir(token_dir)?.map(|entry| Ok(entry?.path()));
     let mut paths: Vec<_> = paths.collect::<io::Result<_>>()?;

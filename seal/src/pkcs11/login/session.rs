@@ -1,7 +1,7 @@
-//! Opens the session that carries the login.
+//! Opens the session that holds the login.
 //!
 //! Invariants
-//! - The login session stays open as long as its context; C_Logout is never called, it logs out every session.
+//! - The login session stays open as long as its context. C_Logout is never called, because it logs out every session.
 //! - A PIN reaches the module in one place, [`log_in`], and only if the [guard] allows it and the token has not [rejected](RejectedPins) it.
 
 use std::time::Duration;
@@ -25,15 +25,15 @@ use crate::{
     secret::SecretString,
 };
 
-/// What the guard knows a token by.
+/// Returns the name by which the PIN guard identifies a token.
 fn token_name(info: &TokenInfo) -> String {
     format!("{}\n{}", info.serial_number(), trim_padding(info.label()))
 }
 
-/// How long a login waits for another one of this node: its seals connect at the same time.
+/// How long a login waits for another one on this node, whose seals all connect at the same time.
 const LOGIN_LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Opens the session that carries the login and logs in, if `guard` allows it. Calls `before_login` just before C_Login.
+/// Opens the session that holds the login and logs in, if `guard` allows it. Calls `before_login` just before C_Login.
 pub(crate) fn log_in(
     pkcs11: &Pkcs11,
     slot: Slot,
@@ -50,6 +50,7 @@ pub(crate) fn log_in(
         other => other,
     }
     .map_err(|error| into_hsm_error(error.into()))?;
+
     let token = token_name(info);
     let client_pin = config.client_pin.as_ref();
     let (data_dir, seal_guard) = match client_pin {
@@ -63,10 +64,11 @@ pub(crate) fn log_in(
     let rejected = rejected.map_err(|error| guard.lock_error(&error))?;
     let was_rejected = rejected.contains(pin);
     let was_rejected = was_rejected.map_err(|error| guard.lock_error(&error))?;
-    // A new PIN counts as a try below, so that former PINs cannot be guessed.
+    // A new PIN is not rejected here but counted as an attempt below, so that former PINs cannot be guessed.
     if was_rejected && client_pin.is_none_or(|client_pin| !client_pin.is_new) {
         return Err(guard.already_rejected(client_pin.is_some()));
     }
+
     let lock = guard.acquire_lock(LOGIN_LOCK_TIMEOUT)?;
     let flags = if config.ignore_pin_flags {
         PinFlags::Good
@@ -77,8 +79,9 @@ pub(crate) fn log_in(
         PinFlags::from_token_info(info)
     };
     let auth_pin = AuthPin::from(pin.expose().to_owned());
+
     let seal = client_pin.and_then(|client_pin| client_pin.seal_for_token(slot, info));
-    // Not for a new PIN: the objection would tell that it is the seal's, without counting as a try.
+    // Skip this for a new PIN: an error would reveal that it is the seal's PIN, without counting as an attempt.
     if let Some(seal) = seal
         && client_pin.is_some_and(|client_pin| !client_pin.is_new)
     {
@@ -89,16 +92,18 @@ pub(crate) fn log_in(
         };
         guard::check_other_guard(&seal.guard, &token, pin, flags)?;
     }
+
     let was_accepted_before = guard.has_logged_in;
     let login = match client_pin {
         None => guard.begin(lock, &token, pin, flags)?,
         Some(client_pin) => guard.begin_for_client(lock, &token, pin, flags, client_pin.is_new)?,
     };
+
     before_login();
     let result = if was_rejected
         || client_pin.is_some_and(|client_pin| client_pin.is_wrong_for(slot, info))
     {
-        // It counts as a try here, so that the seal's PIN cannot be guessed, and not at the token.
+        // Count the attempt in the guard, so that the seal's PIN cannot be guessed, but do not send it to the token.
         Err(Pkcs11Error::Pkcs11(RvError::PinIncorrect, Function::Login))
     } else {
         let result = session.login(UserType::User, Some(&auth_pin));
@@ -115,10 +120,14 @@ pub(crate) fn log_in(
         }
         result
     };
+
     if let Some(seal) = seal
         && let Err(error) = guard::record_in_other_guard(&seal.guard, &token, pin, &result)
     {
-        tracing::error!(%error, "the seal's PIN was rejected, and recording that in its PIN guard failed");
+        tracing::error!(
+            %error,
+            "the seal's PIN was rejected, and recording that in its PIN guard failed"
+        );
     }
     login.record_outcome(result)?;
     Ok(session)

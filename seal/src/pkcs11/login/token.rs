@@ -1,8 +1,8 @@
 //! Selects the configured token among those of a module.
 //!
 //! Invariants
-//! - Everything that the configuration says of the token must fit, and fit one only: the PIN must not reach another.
-//! - A token that fails to describe itself is in trouble, not nameless: the PIN guard would not know it again.
+//! - Every configured selector must match, and only one token may match them, because the PIN must not reach another token.
+//! - A token whose information cannot be read is treated as failing, not as unnamed, because the PIN guard could not recognize it again.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ use crate::{
     pkcs11::config::{HsmConfig, trim_padding},
 };
 
-/// The configured slot, with what the token says about itself. `lib`: where the module was loaded from.
+/// Returns the slot and the information of the configured token. `lib` is the path that the module was loaded from.
 pub(crate) fn find(
     pkcs11: &Pkcs11,
     lib: &Path,
@@ -26,11 +26,13 @@ pub(crate) fn find(
     let slots = pkcs11.get_slots_with_token();
     let slots = slots.map_err(|error| into_hsm_error(error.into()))?;
     if slots.is_empty() {
-        // What a network HSM's client answers while its server is away, so this is no mistake in the configuration.
+        // A network HSM's client reports this while its server is unavailable, so it is not a configuration error.
         return Err(unavailable(
-            "the module reports no slot with a token; check that the HSM is running, and check the module's own configuration",
+            "the module reports no slot with a token; check that the HSM is running, and check the \
+             module's own configuration",
         ));
     }
+
     let Some(number) = config.slot else {
         return search_slots(pkcs11, lib, &slots, config);
     };
@@ -41,6 +43,7 @@ pub(crate) fn find(
             slot_ids.join(", ")
         )));
     };
+
     match token_info(pkcs11, lib, slot) {
         Ok(info) if matches_config(config, &info) => Ok((slot, info)),
         Ok(info) => Err(misconfigured(format!(
@@ -67,7 +70,8 @@ fn search_slots(
     slots: &[Slot],
     config: &HsmConfig,
 ) -> Result<(Slot, TokenInfo), HsmError> {
-    let (mut matching, mut others) = (Vec::new(), Vec::new());
+    let mut matching = Vec::new();
+    let mut others = Vec::new();
     for slot in slots {
         match token_info(pkcs11, lib, *slot) {
             Ok(info) if matches_config(config, &info) => matching.push((*slot, info)),
@@ -75,6 +79,7 @@ fn search_slots(
             Err(_) => others.push(format!("not readable in slot {}", slot.id())),
         }
     }
+
     let selector = describe_selector(config);
     if matching.len() > 1 {
         return Err(misconfigured(format!(
@@ -82,12 +87,13 @@ fn search_slots(
             matching.len()
         )));
     }
-    // Not seen now: SoftHSM loses sight of a token while another process logs in, so it may be back in a moment.
+    // A missing token may be transient: SoftHSM hides a token while another process logs in.
     matching.pop().ok_or_else(|| {
-        // Not in the error, which anybody may read in the seal's status.
+        // Keep the other tokens out of the error, which anyone can read in the seal status.
         tracing::debug!(?others, "tokens that do not match the configuration");
         unavailable(format!(
-            "no token {selector} was found; compare with `pkcs11-tool --list-token-slots`, and select by slot if it is listed"
+            "no token {selector} was found; compare with `pkcs11-tool --list-token-slots`, and \
+             select by slot if it is listed"
         ))
     })
 }
@@ -123,9 +129,7 @@ fn describe_selector(config: &HsmConfig) -> String {
 }
 
 fn describe_token(info: &TokenInfo) -> String {
-    let (label, serial) = (
-        trim_padding(info.label()),
-        trim_padding(info.serial_number()),
-    );
+    let label = trim_padding(info.label());
+    let serial = trim_padding(info.serial_number());
     format!("labeled `{label}` with serial `{serial}`")
 }

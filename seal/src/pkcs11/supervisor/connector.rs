@@ -1,12 +1,10 @@
-//! The connector: the one thread that makes and remakes the connection to the HSM.
+//! The connector: the only thread that establishes and reestablishes the connection to the HSM.
 //!
-//! Rungs of recovery: a worker opens a new session by itself (A); the connector logs in again on the same context (B);
-//! it calls C_Finalize and C_Initialize and starts over (C), with back-off, until it succeeds. A rung counts only when
-//! the canary opens: some modules let everything but the operations themselves succeed on a dead device.
+//! Recovery has three levels: a worker opens a new session (A); the connector logs in again on the same context (B); the connector calls C_Finalize and C_Initialize and starts over (C), with backoff, until it succeeds. Recovery succeeds only when the canary decrypts, because on a dead device some modules fail only the cryptographic operations.
 //!
 //! Invariants
 //! - C_Finalize runs only when no thread is inside the module.
-//! - One login at most per attempt, by this thread alone, and none that the PIN guard speaks against.
+//! - Only this thread logs in, at most once per attempt, and only if the PIN guard allows it.
 
 use std::{
     collections::VecDeque,
@@ -47,47 +45,47 @@ use crate::{
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
-/// The first seconds of an outage are retried fast: SoftHSM loses sight of a token while another process logs in.
+/// Retry quickly at the start of an outage, because SoftHSM hides a token while another process logs in.
 const FAST_RETRY_WINDOW: Duration = Duration::from_secs(10);
 const MAX_FAST_BACKOFF: Duration = Duration::from_millis(500);
-/// How often inactive keys that are missing are looked for.
+/// How often to search for missing inactive keys.
 const KEY_SEARCH_INTERVAL: Duration = Duration::from_secs(10);
-/// How often an HSM that gives entropy is asked for more.
+/// How often to request a new seed from an HSM that supplies entropy.
 const RESEED_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// More lost logins than this within [`LOST_LOGIN_WINDOW`], and the next one waits: an HSM that drops logins may count them.
+/// After more lost logins than this within [`LOST_LOGIN_WINDOW`], the next login is delayed, because an HSM that drops logins may count them.
 const MAX_LOST_LOGINS: usize = 3;
 const LOST_LOGIN_WINDOW: Duration = Duration::from_secs(60);
-/// How often a key that is not seen is looked for again in a new context.
+/// How many times to search for a missing key. Each retry uses a new context.
 const MAX_KEY_SEARCHES: u32 = 3;
 
 pub(crate) struct HsmConnector {
     shared: Arc<SupervisorState>,
     job_sender: async_channel::WeakSender<HsmJob>,
     module: Option<Pkcs11>,
-    /// Where it was loaded from: the configured path may be a link, and lead elsewhere by now.
+    /// The resolved path that the module was loaded from. The configured path may be a symlink whose target has since changed.
     lib: PathBuf,
     initialized: bool,
-    /// Carries the login of the context.
+    /// The session that holds the context's login.
     login_session: Option<Session>,
+    /// The keys that every new connection must find and prove. `None` until keys are opened.
     pinned: Option<SealConfig>,
     generation: u64,
     context_id: u64,
     locking: ModuleLocking,
-    /// See [`HsmConnection::call_lock`]; one for all connections, because calls on an old one may still run.
+    /// See [`HsmConnection::call_lock`]. Shared by all connections, because calls on an old one may still be running.
     call_lock: Arc<Mutex<()>>,
     lost_logins: VecDeque<Instant>,
     pin_guard: PinGuard,
-    /// Attempts since the connection was lost.
+    /// Number of failed attempts since the connection was lost.
     failures: u32,
     seed_sink: SeedSink,
-    /// When the last seed was asked for.
+    /// When the last seed was requested.
     last_seeded: Instant,
-    /// When missing keys were last looked for.
+    /// When the last search for missing keys ran.
     last_searched: Instant,
 }
 
-/// The token that was found.
 #[derive(Clone, Copy)]
 struct LoggedInToken {
     slot: Slot,
@@ -95,14 +93,14 @@ struct LoggedInToken {
     has_few_sessions: bool,
 }
 
-/// Whether C_Initialize has preceded a login.
+/// Whether a login follows a fresh C_Initialize or reuses the existing context.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pkcs11ContextAge {
     New,
     Reused,
 }
 
-/// Why waiting ended.
+/// Whether the connector continues after a wait, or must shut down.
 enum WaitOutcome {
     Continue,
     Stop,
@@ -154,22 +152,24 @@ impl HsmConnector {
                     .handle_commands(inbox.commands)
                     .is_some_and(|wait_outcome| matches!(wait_outcome, WaitOutcome::Stop)),
             };
+
             self.probe();
             if !stop {
                 self.find_missing_keys();
             }
             self.reseed();
         }
+
         let inbox = self.shared.take_inbox(Duration::ZERO);
         self.shut_down(inbox);
     }
 
-    /// Whether every handle is gone.
+    /// Whether every handle to the module has been dropped.
     fn is_orphaned(&self) -> bool {
         self.shared.jobs.is_closed()
     }
 
-    /// Connects, over and over, until it succeeds.
+    /// Tries to connect until it succeeds or the connector must stop.
     fn reconnect(&mut self, broken: Option<ConnectionFailure>) -> WaitOutcome {
         let started = Instant::now();
         self.failures = 0;
@@ -187,6 +187,7 @@ impl HsmConnector {
                     return WaitOutcome::Stop;
                 }
             }
+
             let outcome = if std::mem::take(&mut can_keep_context) {
                 self.log_in_again()
             } else {
@@ -197,6 +198,7 @@ impl HsmConnector {
                 Ok(()) => return WaitOutcome::Continue,
                 Err(error) => self.shared.set_health(health_for_error(error, started)),
             }
+
             let backoff = self.next_backoff(started);
             if matches!(self.wait(backoff), WaitOutcome::Stop) {
                 return WaitOutcome::Stop;
@@ -204,7 +206,7 @@ impl HsmConnector {
         }
     }
 
-    /// How long the next login must wait because too many were lost.
+    /// Returns how long the next login must wait because too many logins were lost.
     fn login_delay(&mut self) -> Option<Duration> {
         self.lost_logins
             .retain(|lost_at| lost_at.elapsed() < LOST_LOGIN_WINDOW);
@@ -223,11 +225,11 @@ impl HsmConnector {
         } else {
             MAX_BACKOFF
         };
-        // ± 50 %, so that nodes do not hammer a shared HSM in step.
+        // Jitter of ± 50 %, so that nodes do not retry a shared HSM in lockstep.
         doubled.min(cap).mul_f64(rand::random_range(0.5..1.5))
     }
 
-    /// Waits, answering orders meanwhile.
+    /// Waits for `duration`, and rejects any commands that arrive meanwhile.
     fn wait(&mut self, duration: Duration) -> WaitOutcome {
         let deadline = Instant::now() + duration;
         loop {
@@ -248,27 +250,29 @@ impl HsmConnector {
 
     fn reject_commands(&self, commands: Vec<ConnectorCommand>) {
         for ConnectorCommand::Open { reply, .. } in commands {
-            // The caller may have gone.
+            // The caller may have stopped waiting.
             let _ = reply.send(Err(self.shared.call_error()));
         }
     }
 
-    /// Rung B. The old login session is forgotten: closing it could end the login.
+    /// Recovery level B. The old login session is discarded without closing it, because closing it could end the login.
     fn log_in_again(&mut self) -> Result<(), HsmError> {
         self.mark_in_module();
         let module = self
             .module
             .clone()
             .ok_or_else(|| unavailable("the PKCS#11 module is not loaded"))?;
-        // Calls on the old connection may still run.
+        // Calls on the old connection may still be running.
         let call_lock = Arc::clone(&self.call_lock);
-        let _guard = (self.locking == ModuleLocking::ByCaller)
-            .then(|| call_lock.lock().unwrap_or_else(PoisonError::into_inner));
+        let _guard = match self.locking {
+            ModuleLocking::ByCaller => Some(lock(&call_lock)),
+            ModuleLocking::ByModule => None,
+        };
         let token = self.log_in(&module)?;
         self.publish(&module, token, Pkcs11ContextAge::Reused)
     }
 
-    /// Rung C.
+    /// Recovery level C.
     fn reinitialize(&mut self) -> Result<(), HsmError> {
         self.finalize(false)?;
         let module = match &self.module {
@@ -281,6 +285,7 @@ impl HsmConnector {
                 module
             }
         };
+
         self.mark_in_module();
         self.locking =
             library::initialize(&module, self.shared.config.module_parameters.as_deref())?;
@@ -294,6 +299,7 @@ impl HsmConnector {
     fn log_in(&mut self, module: &Pkcs11) -> Result<LoggedInToken, HsmError> {
         self.mark_in_module();
         let (slot, info) = token::find(module, &self.lib, &self.shared.config)?;
+
         self.mark_in_module();
         let session = {
             let pin = self
@@ -313,11 +319,12 @@ impl HsmConnector {
                 &mut self.pin_guard,
                 mark_login_pending,
             )?;
-            // First, or a slow login would look like a hang for a moment.
+            // Restart the call timer first, or a slow login would briefly look like a hang.
             shared.set_connector_in_module(true);
             shared.set_login_pending(false);
             session
         };
+
         self.login_session = Some(session);
         Ok(LoggedInToken {
             slot,
@@ -325,7 +332,7 @@ impl HsmConnector {
         })
     }
 
-    /// Proves the cluster's keys, if they are known, and lets workers in.
+    /// Proves the pinned keys, if any, and opens the gate to workers.
     fn publish(
         &mut self,
         module: &Pkcs11,
@@ -333,6 +340,7 @@ impl HsmConnector {
         context: Pkcs11ContextAge,
     ) -> Result<(), HsmError> {
         self.mark_in_module();
+        let needs_call_lock = token.has_few_sessions || self.locking == ModuleLocking::ByCaller;
         let mut conn = HsmConnection {
             generation: self.generation + 1,
             context_id: self.context_id,
@@ -340,12 +348,12 @@ impl HsmConnector {
             slot: token.slot,
             force_rw: self.shared.config.force_rw_session,
             rsa_encrypt_local: self.shared.config.rsa_encrypt_local,
-            call_lock: (token.has_few_sessions || self.locking == ModuleLocking::ByCaller)
-                .then(|| Arc::clone(&self.call_lock)),
+            call_lock: needs_call_lock.then(|| Arc::clone(&self.call_lock)),
             trial_lock: Mutex::default(),
             has_few_sessions: token.has_few_sessions,
             keys: Vec::new(),
         };
+
         match &self.pinned {
             Some(config) => {
                 let proved = self.prove_keys(&mut conn, config);
@@ -359,6 +367,7 @@ impl HsmConnector {
             }
             None => proof::check_connection(&conn).map_err(into_hsm_error)?,
         }
+
         if self.shared.config.gives_entropy {
             let session = conn.open_session(false).map_err(HsmFault::from);
             session
@@ -366,6 +375,7 @@ impl HsmConnector {
                 .map_err(into_hsm_error)?;
             self.last_seeded = Instant::now();
         }
+
         self.install_connection(conn);
         Ok(())
     }
@@ -373,8 +383,9 @@ impl HsmConnector {
     /// Finds and proves the keys of `conn`.
     fn prove_keys(&self, conn: &mut HsmConnection, config: &SealConfig) -> Result<(), HsmFault> {
         conn.keys = find::resolve_keys(conn, config, &self.shared.config)?;
-        // The failed proof may have been that of an encryption, which the canary does not repeat.
-        if let Some(key) = conn.active_key().filter(|_| self.shared.has_failed_proof())
+        // The proof may have failed in an encryption, which decrypting the canary does not test.
+        if let Some(key) = conn.active_key()
+            && self.shared.has_failed_proof()
             && let Err(HsmFault::Module(error)) = proof::self_test(conn, &key.handles)
             && proof::is_failed_decryption(&error)
         {
@@ -383,7 +394,7 @@ impl HsmConnector {
         Ok(())
     }
 
-    /// Whether the token has no session for every worker beside the login and a check.
+    /// Whether the token allows fewer sessions than one for each worker, one for the login and one for a check.
     fn has_few_sessions(&self, info: &TokenInfo) -> bool {
         let required = self.shared.config.worker_count() as u64 + 2;
         matches!(info.max_session_count(), Limit::Max(limit) if limit < required)
@@ -398,7 +409,7 @@ impl HsmConnector {
         self.shared.set_health(SealHealth::Ok);
     }
 
-    /// Ends the context, once nobody is inside it.
+    /// Finalizes the context once no call is in flight.
     fn finalize(&mut self, will_reconnect: bool) -> Result<(), HsmError> {
         self.shared.gate.close(will_reconnect);
         let timeout = self.shared.config.call_deadline.saturating_mul(2);
@@ -406,7 +417,7 @@ impl HsmConnector {
             self.shared.set_health(SealHealth::Stuck);
             return Err(HsmError::Timeout);
         }
-        // Its context ends with it.
+        // C_Finalize closes the login session.
         self.login_session = None;
         if std::mem::take(&mut self.initialized)
             && let Some(module) = self.module.clone()
@@ -414,7 +425,7 @@ impl HsmConnector {
             self.mark_in_module();
             if let Err(error) = module.finalize() {
                 tracing::debug!(error = describe_pkcs11_error(&error), "C_Finalize failed");
-                // The context may still be there, and C_Initialize refused until it has ended.
+                // The context may still exist, and C_Initialize may fail until it is finalized.
                 self.initialized = true;
             }
         }
@@ -439,7 +450,7 @@ impl HsmConnector {
             let outcome = self.open(&config, force_search);
             self.shared.set_connector_in_module(false);
             let is_connection_lost = self.shared.gate.current().is_none();
-            // The caller may have gone.
+            // The caller may have stopped waiting.
             let _ = reply.send(outcome);
             if is_connection_lost {
                 wait_outcome = Some(self.reconnect(None));
@@ -448,7 +459,7 @@ impl HsmConnector {
         wait_outcome
     }
 
-    /// Pins `config`'s keys.
+    /// Finds, proves and pins the keys of `config`.
     fn open(&mut self, config: &SealConfig, force_search: bool) -> Result<(), HsmError> {
         let current = self
             .shared
@@ -458,7 +469,8 @@ impl HsmConnector {
         if !force_search && self.pinned.as_ref() == Some(config) && !current.keys.is_empty() {
             return Ok(());
         }
-        // A key that does not outlast the context it was made in would take the cluster with it at the first restart.
+
+        // Check a generated first key in a new context: if it does not outlive its context, the cluster would be lost at the first restart.
         let is_stale = self.shared.is_stale.swap(false, Ordering::Relaxed);
         if is_stale || self.shared.first_key_generated.load(Ordering::Relaxed) {
             self.restart_context()?;
@@ -466,10 +478,11 @@ impl HsmConnector {
                 .first_key_generated
                 .store(false, Ordering::Relaxed);
         }
+
         let mut searches = 0;
         loop {
             let error = match self.resolve_connection(config) {
-                // As below: a new key may be invisible to this context for good.
+                // As below, a new key may never become visible in this context.
                 Ok(conn) if searches == 0 && lacks_prepared_key(&conn, config) => {
                     searches = MAX_KEY_SEARCHES;
                     self.restart_context()?;
@@ -482,10 +495,10 @@ impl HsmConnector {
                 }
                 Err(error) => error,
             };
+
             searches += 1;
             match &error {
-                // A key that another process made may be invisible to this context for good.
-                // And one that is logged in to by another process may be out of order for a moment.
+                // A key that another process created may never become visible in this context, and a token may fail briefly while another process logs in.
                 HsmError::KeyMissing { .. }
                 | HsmError::KeyForeign { .. }
                 | HsmError::Unavailable { .. }
@@ -513,7 +526,7 @@ impl HsmConnector {
         }
     }
 
-    /// The current connection, with `config`'s keys.
+    /// Returns a successor of the current connection that has the keys of `config`.
     fn resolve_connection(&self, config: &SealConfig) -> Result<HsmConnection, HsmError> {
         let current = self
             .shared
@@ -537,7 +550,7 @@ impl HsmConnector {
         })
     }
 
-    /// Rung C on purpose, while all is well.
+    /// Runs recovery level C deliberately, on a healthy connection.
     fn restart_context(&mut self) -> Result<(), HsmError> {
         let restarted = self.finalize(true).and_then(|()| self.reinitialize());
         restarted.inspect_err(|error| self.mark_connection_lost(error.clone()))
@@ -557,7 +570,7 @@ impl HsmConnector {
         }
     }
 
-    /// Takes an inactive key into use that was missing or wrong at the last connection, and is back.
+    /// Resumes using an inactive key that was missing or wrong at the last connection, and has reappeared.
     fn find_missing_keys(&mut self) {
         if self.last_searched.elapsed() < KEY_SEARCH_INTERVAL
             || self.shared.health() != SealHealth::Ok
@@ -568,16 +581,24 @@ impl HsmConnector {
         let (Some(conn), Some(config)) = (self.shared.gate.current(), &self.pinned) else {
             return;
         };
+
         let mut missing = (config.keys().iter()).filter(|key| conn.key(key.version).is_none());
         let is_back = missing.any(|key| {
             let _guard = conn.serialize_calls();
             self.mark_in_module();
             find::resolve_key(&conn, config, key, &self.shared.config).is_ok()
         });
-        let refreshed = is_back.then(|| self.resolve_connection(config));
+        let refreshed = if is_back {
+            self.resolve_connection(config).ok()
+        } else {
+            None
+        };
         self.shared.set_connector_in_module(false);
+
         // A worker may have closed the gate meanwhile.
-        if let Some(Ok(conn)) = refreshed.filter(|_| self.shared.gate.current().is_some()) {
+        if let Some(conn) = refreshed
+            && self.shared.gate.current().is_some()
+        {
             self.install_connection(conn);
         }
     }
@@ -590,17 +611,17 @@ impl HsmConnector {
         }
     }
 
-    /// Queues a job that nobody waits for.
+    /// Queues a background job that no caller waits for.
     fn submit(&self, task: impl job::HsmTask + 'static) {
         let Some(sender) = self.job_sender.upgrade() else {
             return;
         };
         let job = HsmJob::background(task, self.shared.config.call_deadline);
-        // A full queue has more urgent work, and this comes again.
+        // A full queue holds more urgent work, and this job is submitted again later.
         let _ = sender.try_send(job);
     }
 
-    /// Forgets what would block, ends the context if it can, wipes the PIN.
+    /// Wipes the PIN, finalizes the context if possible, and abandons anything that would block.
     fn shut_down(mut self, inbox: ConnectorInbox) {
         self.shared.stopping.store(true, Ordering::Relaxed);
         self.shared.jobs.close();
@@ -609,10 +630,12 @@ impl HsmConnector {
             .pin
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = None;
+
         for ConnectorCommand::Open { reply, .. } in inbox.commands {
-            // The caller may have gone.
+            // The caller may have stopped waiting.
             let _ = reply.send(Err(shutting_down()));
         }
+
         self.shared.gate.close(false);
         let timeout = self.shared.config.call_deadline.min(Duration::from_secs(1));
         if self.shared.gate.wait_until_drained(timeout) {
@@ -622,22 +645,23 @@ impl HsmConnector {
         } else {
             tracing::warn!("a call into the PKCS#11 module does not return; abandoning it");
         }
+
         // The library stays loaded: code of a call that has not returned may still run in it.
         std::mem::forget(self.module.take());
         if let Some(done) = inbox.shutdown {
-            // Nobody may wait any more.
+            // The caller may have stopped waiting.
             let _ = done.send(());
         }
     }
 }
 
-/// Whether the key that is to become the active one was not found.
+/// Whether `config` has a prepared key that was not found.
 fn lacks_prepared_key(conn: &HsmConnection, config: &SealConfig) -> bool {
     let prepared = config.prepared();
     prepared.is_some_and(|key| conn.key(key.version).is_none())
 }
 
-/// Asks for a seed.
+/// Requests a new seed from the HSM.
 struct ReseedTask(SeedSink);
 
 impl job::HsmTask for ReseedTask {
@@ -647,7 +671,10 @@ impl job::HsmTask for ReseedTask {
 
     fn finish(self: Box<Self>, outcome: Result<(), HsmError>) {
         if let Err(error) = outcome {
-            tracing::warn!(%error, "failed to get new entropy from the HSM; the previous seed stays in use");
+            tracing::warn!(
+                %error,
+                "failed to get new entropy from the HSM; the previous seed stays in use"
+            );
         }
     }
 
@@ -656,6 +683,7 @@ impl job::HsmTask for ReseedTask {
     }
 }
 
+/// Passes a seed from the HSM to `seed_sink`. Rejects a seed whose bytes are all equal.
 fn draw_seed(session: &Session, seed_sink: &SeedSink) -> Result<(), HsmFault> {
     let mut seed = Zeroizing::new([0; SEED_LEN]);
     match session.generate_random_slice(&mut *seed) {
@@ -663,9 +691,14 @@ fn draw_seed(session: &Session, seed_sink: &SeedSink) -> Result<(), HsmFault> {
             seed_sink(&*seed);
             Ok(())
         }
-        Ok(()) | Err(Pkcs11Error::Pkcs11(RvError::RandomNoRng | RvError::FunctionNotSupported, _)) => Err(misconfigured_fault(
-            "the token returns no random numbers; allow this user to generate them, or remove entropy \"seal\"".to_owned(),
-        )),
+        Ok(())
+        | Err(Pkcs11Error::Pkcs11(RvError::RandomNoRng | RvError::FunctionNotSupported, _)) => {
+            Err(misconfigured_fault(
+                "the token returns no random numbers; allow this user to generate them, or remove \
+             entropy \"seal\""
+                    .to_owned(),
+            ))
+        }
         Err(error) => Err(error.into()),
     }
 }
@@ -680,7 +713,7 @@ fn health_for_error(error: HsmError, since: Instant) -> SealHealth {
             why: error.to_string(),
         },
         HsmError::Unavailable { why: reason } => SealHealth::Down { since, why: reason },
-        // A call that does not return keeps the context from being ended.
+        // A call that does not return prevents finalizing the context.
         HsmError::Timeout => SealHealth::Stuck,
         error @ (HsmError::Overloaded
         | HsmError::Rejected

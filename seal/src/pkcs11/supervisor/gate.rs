@@ -1,7 +1,6 @@
 //! Tracks the calls in flight in the PKCS#11 module.
 //!
-//! Workers enter with the current connection and leave when their call has returned. The connector closes the gate and
-//! waits until it is empty before it calls C_Finalize, which must never run beside another call.
+//! Workers enter with the current connection and leave when their call has returned. The connector closes the gate and waits until it is empty before it calls C_Finalize, which must never run concurrently with another call.
 
 use std::{
     sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
@@ -14,18 +13,18 @@ use crate::pkcs11::keys::conn::HsmConnection;
 struct CallGateState {
     conn: Option<Arc<HsmConnection>>,
     in_flight: usize,
-    /// Whether those outside may wait for the next connection: it is being remade on purpose and will be there soon.
+    /// Whether workers should wait for the next connection, because it is being reestablished deliberately and will be ready soon.
     is_reconnecting: bool,
 }
 
-/// See the module's description.
+/// Admits workers to the module and counts their calls in flight.
 #[derive(Default)]
 pub(crate) struct ModuleCallGate {
     state: Mutex<CallGateState>,
     changed: Condvar,
 }
 
-/// Being inside, with a connection that stays valid until this is dropped.
+/// Permission to call the module, with a connection that stays valid until this is dropped.
 pub(crate) struct ModuleCallPermit<'a> {
     gate: &'a ModuleCallGate,
     pub(crate) conn: Arc<HsmConnection>,
@@ -44,7 +43,7 @@ impl ModuleCallGate {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Enters; `None` when there is no connection (by `until`, if one is being remade).
+    /// Enters the gate, or returns `None` if there is no connection. During a deliberate reconnect, waits until `deadline` for the new one.
     pub(crate) fn enter(&self, deadline: Instant) -> Option<ModuleCallPermit<'_>> {
         let mut state = self.lock();
         loop {
@@ -64,7 +63,7 @@ impl ModuleCallGate {
         }
     }
 
-    /// Lets workers in with `conn`.
+    /// Opens the gate with `conn` as the current connection.
     pub(crate) fn publish(&self, conn: Arc<HsmConnection>) {
         let mut state = self.lock();
         state.conn = Some(conn);
@@ -72,7 +71,7 @@ impl ModuleCallGate {
         self.changed.notify_all();
     }
 
-    /// Lets nobody in any more.
+    /// Stops admitting calls. With `will_reconnect`, workers wait for the next connection instead of failing.
     pub(crate) fn close(&self, will_reconnect: bool) {
         let mut state = self.lock();
         state.conn = None;
@@ -80,12 +79,12 @@ impl ModuleCallGate {
         self.changed.notify_all();
     }
 
-    /// The current connection, without entering: for its numbers only.
+    /// Returns the current connection without entering the gate. The result does not keep its context from being finalized.
     pub(crate) fn current(&self) -> Option<Arc<HsmConnection>> {
         self.lock().conn.clone()
     }
 
-    /// Waits until nobody is inside; `false` when somebody still is after `patience`.
+    /// Waits until no call is in flight. Returns `false` if one still is after `timeout`.
     pub(crate) fn wait_until_drained(&self, timeout: Duration) -> bool {
         let state = self.lock();
         let (state, _) = self

@@ -1,4 +1,4 @@
-//! What callers put into the queue and workers take from it.
+//! The jobs that callers queue and workers execute.
 
 use std::time::{Duration, Instant};
 
@@ -11,28 +11,28 @@ use crate::{
     pkcs11::keys::{conn::HsmConnection, proof::ProvingCipher},
 };
 
-/// Something to do inside the module.
+/// An operation to run inside the module.
 pub(crate) trait HsmTask: Send {
-    /// May be called again after a fault.
+    /// Executes the operation. May be called again after a fault.
     fn run(&mut self, conn: &HsmConnection, session: &Session) -> Result<(), HsmFault>;
-    /// Tells the caller.
+    /// Reports the outcome to the caller.
     fn finish(self: Box<Self>, outcome: Result<(), HsmError>);
-    /// Whether nobody waits any more.
+    /// Whether the caller has stopped waiting.
     fn is_abandoned(&self) -> bool;
 }
 
 /// One entry of the queue.
 pub(crate) struct HsmJob {
     pub(crate) deadline: Instant,
-    /// How long the call itself may take before its thread is given up.
+    /// How long the call itself may take before its thread is abandoned.
     pub(crate) hang_timeout: Duration,
-    /// The pinned key that it uses, and what for.
+    /// The pinned key that the job uses, and the operation.
     pub(crate) key_use: Option<SealKeyUse>,
     pub(crate) task: Box<dyn HsmTask>,
 }
 
 impl HsmJob {
-    /// A job that nobody waits for.
+    /// Creates a job that no caller waits for.
     pub(crate) fn background(task: impl HsmTask + 'static, call_deadline: Duration) -> Self {
         Self {
             deadline: Instant::now() + call_deadline,
@@ -43,7 +43,7 @@ impl HsmJob {
     }
 }
 
-/// Proves the active key. It counts by what the worker does with its failure.
+/// Proves the active key. Its result is only logged; the worker's fault handling updates the health.
 pub(crate) struct ProbeTask;
 
 impl HsmTask for ProbeTask {
@@ -65,7 +65,7 @@ impl HsmTask for ProbeTask {
     }
 }
 
-/// A [`HsmTask`] made of a closure.
+/// An [`HsmTask`] that runs a closure and sends its result to the caller.
 pub(crate) struct ClosureTask<T, F> {
     pub(crate) work: F,
     pub(crate) result: Option<T>,
@@ -88,7 +88,7 @@ where
             (Ok(()), None) => Err(unavailable("the call was not made")),
             (Err(error), _) => Err(error),
         };
-        // The caller may have given up; then the result is dropped, and wiped if it is secret.
+        // If the caller has stopped waiting, the result is dropped, and wiped if it is secret.
         let _ = self.reply.send(response);
     }
 

@@ -1,5 +1,4 @@
-//! The callers' side of the PKCS#11 module that this process has loaded: a call joins the queue and waits for its answer, not longer than its
-//! deadline.
+//! The client of a PKCS#11 module loaded in this process. A call joins the queue and waits for its result until its deadline.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -37,10 +36,10 @@ use crate::{
     secret::{SecretBytes, SecretString},
 };
 
-/// Jobs that may wait for a worker.
+/// Maximum number of jobs that wait for a worker.
 pub(crate) const QUEUE_CAPACITY: usize = 256;
 
-/// See [`crate::hsm::Hsm`], which says what each method does.
+/// A PKCS#11 module loaded in this process. [`crate::hsm::Hsm`] documents the methods.
 #[derive(Clone)]
 pub(crate) struct InProcessModule {
     shared: Arc<SupervisorState>,
@@ -48,7 +47,7 @@ pub(crate) struct InProcessModule {
 }
 
 impl InProcessModule {
-    /// `pinned`: keys that must be proven before any call is let through.
+    /// Starts the worker, watcher and connector threads. The `pinned` keys must be proved before any call is admitted.
     pub(crate) fn start(
         config: Arc<HsmConfig>,
         pin: SecretString,
@@ -62,11 +61,13 @@ impl InProcessModule {
         for _ in 0..shared.config.worker_count() {
             worker::spawn(&shared).map_err(spawn_error)?;
         }
+
         let watched = Arc::clone(&shared);
         std::thread::Builder::new()
             .name("hsm-watcher".to_owned())
             .spawn(move || worker::run_watcher(&watched))
             .map_err(spawn_error)?;
+
         let connector =
             HsmConnector::new(Arc::clone(&shared), queue.downgrade(), pinned, seed_sink);
         std::thread::Builder::new()
@@ -92,7 +93,7 @@ impl InProcessModule {
         &self.shared
     }
 
-    /// The keys that were found; `None`: there is no connection just now.
+    /// Returns the keys that were found, or `None` while there is no connection.
     pub(crate) fn keys(&self) -> Option<Vec<SealKeyDescriptor>> {
         let conn = self.shared.gate.current()?;
         Some(
@@ -104,7 +105,8 @@ impl InProcessModule {
     }
 
     pub(crate) async fn establish_key(&self, intent: &SealKey) -> Result<SealKey, HsmError> {
-        let (shared, intent) = (Arc::clone(&self.shared), intent.clone());
+        let shared = Arc::clone(&self.shared);
+        let intent = intent.clone();
         self.call(KEYGEN_DEADLINE_FACTOR, None, move |conn, session| {
             let key = provision::establish(session, conn, &shared.config, &intent)?;
             if key.version == provision::FIRST_KEY_VERSION && key.origin == KeyOrigin::Generated {
@@ -115,7 +117,7 @@ impl InProcessModule {
         .await
     }
 
-    /// `again`: also if they are open, because one may be there now that was not.
+    /// Finds, proves and pins the keys of `config`. With `force_search`, searches even if they are already pinned, because a missing key may have appeared.
     pub(crate) async fn open(
         &self,
         config: &SealConfig,
@@ -128,6 +130,7 @@ impl InProcessModule {
             .saturating_mul(KEYGEN_DEADLINE_FACTOR);
         let deadline = Instant::now() + timeout;
         self.wait_until_ready(deadline).await?;
+
         let (reply, receiver) = oneshot::channel();
         self.shared.send_command(ConnectorCommand::Open {
             config: Box::new(config.clone()),
@@ -141,12 +144,12 @@ impl InProcessModule {
         }
     }
 
-    /// Has the next [`InProcessModule::open`] restart the context.
+    /// Makes the next [`InProcessModule::open`] restart the context.
     pub(crate) fn mark_stale(&self) {
         self.shared.is_stale.store(true, Ordering::Relaxed);
     }
 
-    /// Has a worker do `work` with one of the cluster's keys.
+    /// Runs `work` on a worker with one of the cluster's keys.
     pub(crate) async fn with_key<T, F>(
         &self,
         key_use: SealKeyUse,
@@ -201,7 +204,7 @@ impl InProcessModule {
             .call_deadline
             .saturating_mul(2)
             .min(Duration::from_secs(3));
-        // Either it ends in time, or its thread hangs inside the module and dies with the process.
+        // If the connector does not exit in time, it is hung inside the module and dies with the process.
         let _ = tokio::time::timeout(timeout, stopped).await;
     }
 
@@ -212,7 +215,7 @@ impl InProcessModule {
         shared::wait_until_connected(self.subscribe(), deadline).await
     }
 
-    /// Has a worker run `work`, within `deadlines` times the configured deadline.
+    /// Runs `work` on a worker, with a deadline of `deadline_factor` times the configured one.
     pub(crate) async fn call<T, F>(
         &self,
         deadline_factor: u32,
@@ -230,6 +233,7 @@ impl InProcessModule {
             .saturating_mul(deadline_factor);
         let deadline = Instant::now() + timeout;
         self.wait_until_ready(deadline).await?;
+
         let (reply, receiver) = oneshot::channel();
         let job = HsmJob {
             deadline,
@@ -241,6 +245,7 @@ impl InProcessModule {
                 reply,
             }),
         };
+
         match tokio::time::timeout(timeout / 4, self.queue.send(job)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return Err(shutting_down()),
@@ -256,8 +261,7 @@ impl InProcessModule {
 }
 
 impl InProcessModule {
-    /// Has a worker do `work` with one of the keys of `own`, which need not be pinned. Every call locates its key and checks the canary
-    /// anew, so nothing that the connection has pinned counts or changes. No call logs in or restarts the context.
+    /// Runs `work` on a worker with one of the keys of `config`, which need not be pinned. Every call locates its key and checks the canary again, so the connection's pinned keys are neither used nor changed. No call logs in or restarts the context.
     pub(crate) async fn with_unpinned_key<T, F>(
         &self,
         config: SealConfig,
@@ -278,8 +282,9 @@ impl InProcessModule {
             if !is_decrypt {
                 trial::detect_encrypt_method(conn, &key.handles)?;
             }
+
             match work(&ProvingCipher::new(&key, session)) {
-                // This key's canary decides: the connection may have none, and would be given up for a damaged blob.
+                // Check this key's own canary. The connection may have none, and would then be dropped because of a damaged blob.
                 Err(HsmFault::Module(error))
                     if is_decrypt
                         && matches!(

@@ -31,7 +31,7 @@ static METRICS: LazyLock<HsmCallMetrics> = LazyLock::new(|| {
     }
 });
 
-/// A call has ended.
+/// Records the duration and outcome of a finished call.
 pub(crate) fn record_call<T>(elapsed: Duration, outcome: &Result<T, HsmError>) {
     METRICS.duration.record(elapsed.as_secs_f64());
     match outcome {
@@ -41,11 +41,12 @@ pub(crate) fn record_call<T>(elapsed: Duration, outcome: &Result<T, HsmError>) {
     }
 }
 
-/// Helper processes that had to be replaced.
+/// Returns the counter of helper processes that had to be replaced.
 pub(crate) fn helper_restarts() -> Counter {
     describe_counter!(
         "strongroom.hsm_helper_restarts_total",
-        "HSM helper processes that were restarted because they exited, hung or exceeded their memory limit"
+        "HSM helper processes that were restarted because they exited, hung or exceeded their \
+         memory limit"
     );
     counter!("strongroom.hsm_helper_restarts_total")
 }

@@ -1,4 +1,4 @@
-//! The threads that call a module which this process has loaded: workers, connector and watcher.
+//! The threads that call a module loaded in this process: workers, connector and watcher.
 
 mod connector;
 mod gate;

@@ -1,8 +1,7 @@
-//! What workers, connector, watcher and callers share: health, the gate, the queue, who is inside for how long.
+//! The state shared by workers, connector, watcher and callers: health, the gate, the queue, and the start times of calls in flight.
 //!
 //! Invariants
-//! - Health is the circuit breaker: unless it is `Ok`, callers are refused at once. Only the connector closes it again
-//!   (by a canary, never by a user's request), except that a stuck module which answers again is well.
+//! - Health is the circuit breaker: unless it is `Ok`, calls are rejected immediately. Only the connector closes the breaker (by a canary, never by a user's request), except that a stuck module counts as healthy once it responds again.
 //! - A report about an older connection than the current one changes nothing.
 
 use std::{
@@ -25,17 +24,17 @@ use crate::{
     sync::lock,
 };
 
-/// Calls given up on before the HSM counts as stuck; each costs a thread until it returns.
+/// If more calls than this hang, the HSM counts as stuck. Each abandoned call holds a thread until it returns.
 const MAX_ABANDONED_WORKERS: usize = 4;
 /// How often the active key is proved, however busy the HSM is. The manual states it.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What is asked of the connector.
+/// A request to the connector.
 pub(crate) enum ConnectorCommand {
     /// Verify these keys now and at each reconnect.
     Open {
         config: Box<SealConfig>,
-        /// Look for them though they are open.
+        /// Search for the keys even if they are already pinned.
         force_search: bool,
         reply: oneshot::Sender<Result<(), HsmError>>,
     },
@@ -45,18 +44,18 @@ pub(crate) enum ConnectorCommand {
 #[derive(Default)]
 pub(crate) struct ConnectorInbox {
     pub(crate) commands: Vec<ConnectorCommand>,
-    /// A broken connection, and whether only its login is gone.
+    /// A connection failure that a worker reported.
     pub(crate) broken: Option<ConnectionFailure>,
     pub(crate) shutdown: Option<oneshot::Sender<()>>,
     pub(crate) stop: bool,
 }
 
-/// What a worker found.
+/// A worker's report of a broken connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionFailure {
-    /// Of the connection it was seen on.
+    /// The generation of the connection that failed.
     pub(crate) generation: u64,
-    /// Whether logging in again on the same context may do.
+    /// Whether logging in again on the same context may be enough.
     pub(crate) can_keep_context: bool,
     /// Whether the HSM has dropped the login.
     pub(crate) is_login_lost: bool,
@@ -65,7 +64,7 @@ pub(crate) struct ConnectionFailure {
 }
 
 impl ConnectionFailure {
-    /// `conn` needs a new context.
+    /// Creates a failure of `conn` that requires a new context.
     pub(crate) fn for_connection(conn: &HsmConnection) -> Self {
         Self {
             generation: conn.generation,
@@ -76,14 +75,26 @@ impl ConnectionFailure {
     }
 }
 
-/// Takes the seeds that the HSM gives.
+/// Receives the seeds that the HSM generates.
 pub(crate) type SeedSink = Arc<dyn Fn(&[u8]) + Send + Sync>;
 
-/// One worker thread.
+/// The state of one worker thread.
 struct HsmWorkerState {
-    /// When its current call began, and how long it may take.
-    current_call: Option<(Instant, Duration)>,
+    current_call: Option<CallInFlight>,
     is_abandoned: bool,
+}
+
+/// A call into the module that has not returned. Ordered by start time, oldest first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct CallInFlight {
+    started: Instant,
+    hang_timeout: Duration,
+}
+
+impl CallInFlight {
+    fn is_hung(self) -> bool {
+        self.started.elapsed() > self.hang_timeout
+    }
 }
 
 pub(crate) struct SupervisorState {
@@ -97,18 +108,18 @@ pub(crate) struct SupervisorState {
     workers: Mutex<BTreeMap<u64, HsmWorkerState>>,
     next_worker_id: AtomicU64,
     pub(crate) stopping: AtomicBool,
-    /// A cluster's first key was made, and has not been seen in another context yet.
+    /// A cluster's first key was generated, and has not yet been seen in another context.
     pub(crate) first_key_generated: AtomicBool,
     /// Another process has seen a key that this context does not show.
     pub(crate) is_stale: AtomicBool,
-    /// A key has failed its proof, and no connection has been admitted since.
+    /// A key has failed its proof, and no connection has been installed since.
     pub(crate) failed_proof: AtomicBool,
-    /// When the last probe was begun, or the last connection was admitted.
+    /// When the last probe started, or the last connection was installed.
     pub(crate) last_probe: Mutex<Instant>,
     started: Instant,
-    /// Milliseconds after `started`.
+    /// When a call last succeeded, in milliseconds after `started`.
     last_success_ms: AtomicU64,
-    /// The connector's call in progress.
+    /// When the connector's current call into the module started.
     pub(crate) connector_call_started: Mutex<Option<Instant>>,
     /// When the last login began, unless it has succeeded.
     login_started: Mutex<Option<Instant>>,
@@ -150,7 +161,7 @@ impl SupervisorState {
         self.health.subscribe()
     }
 
-    /// Changes health and logs the change, once per reason.
+    /// Updates the health, and logs it if the state or its reason has changed.
     pub(crate) fn set_health(&self, new: SealHealth) {
         self.health.send_if_modified(|health| {
             let new = new.keeping_outage_start(health);
@@ -171,7 +182,7 @@ impl SupervisorState {
         });
     }
 
-    /// Why calls are refused now.
+    /// Returns the error with which calls are currently rejected.
     pub(crate) fn call_error(&self) -> HsmError {
         if self.stopping.load(Ordering::Relaxed) {
             return shutting_down();
@@ -181,7 +192,7 @@ impl SupervisorState {
         })
     }
 
-    /// A worker has found its connection broken: refuse calls and have it remade.
+    /// Handles a worker's report of a broken connection: rejects further calls and makes the connector reconnect.
     pub(crate) fn report_failure(&self, failure: ConnectionFailure, reason: &str) {
         let mut inbox = lock(&self.inbox);
         let current = self.gate.current().map(|conn| conn.generation);
@@ -199,7 +210,7 @@ impl SupervisorState {
         self.inbox_changed.notify_all();
     }
 
-    /// A call has come back with a result.
+    /// Records that the HSM has responded to a call.
     pub(crate) fn record_success(&self) {
         let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.last_success_ms.store(now, Ordering::Relaxed);
@@ -208,7 +219,7 @@ impl SupervisorState {
         }
     }
 
-    /// Whether a probe is due. Only one caller is told so, and must see to it.
+    /// Whether a probe is due. Returns `true` to only one caller, which must run the probe.
     pub(crate) fn claim_probe(&self) -> bool {
         let mut last_probe = lock(&self.last_probe);
         let is_due = last_probe.elapsed() >= PROBE_INTERVAL;
@@ -222,7 +233,7 @@ impl SupervisorState {
         self.failed_proof.load(Ordering::Relaxed)
     }
 
-    /// How long ago the HSM last answered a call.
+    /// How long ago the HSM last responded to a call.
     fn time_since_success(&self) -> Duration {
         let last = Duration::from_millis(self.last_success_ms.load(Ordering::Relaxed));
         self.started.elapsed().saturating_sub(last)
@@ -233,7 +244,7 @@ impl SupervisorState {
         self.inbox_changed.notify_all();
     }
 
-    /// Asks the connector to end; `done` is dropped or told when it has.
+    /// Asks the connector to exit. `done` is signaled or dropped when it has.
     pub(crate) fn shut_down(&self, done: oneshot::Sender<()>) {
         self.stopping.store(true, Ordering::Relaxed);
         let mut inbox = lock(&self.inbox);
@@ -242,7 +253,7 @@ impl SupervisorState {
         self.inbox_changed.notify_all();
     }
 
-    /// Takes what is in the inbox, waiting up to `patience` for something to be there.
+    /// Takes the contents of the inbox, waiting up to `timeout` if it is empty.
     pub(crate) fn take_inbox(&self, timeout: Duration) -> ConnectorInbox {
         let inbox = lock(&self.inbox);
         let (mut inbox, _) = self
@@ -254,7 +265,7 @@ impl SupervisorState {
         std::mem::take(&mut *inbox)
     }
 
-    /// A new worker's number.
+    /// Registers a new worker and returns its ID.
     pub(crate) fn register_worker(&self) -> u64 {
         let id = self.next_worker_id.fetch_add(1, Ordering::Relaxed);
         lock(&self.workers).insert(
@@ -273,11 +284,14 @@ impl SupervisorState {
 
     pub(crate) fn record_call_start(&self, id: u64, hang_timeout: Duration) {
         if let Some(worker) = lock(&self.workers).get_mut(&id) {
-            worker.current_call = Some((Instant::now(), hang_timeout));
+            worker.current_call = Some(CallInFlight {
+                started: Instant::now(),
+                hang_timeout,
+            });
         }
     }
 
-    /// Whether the worker was given up meanwhile and must end.
+    /// Records the end of a call. Returns whether the worker was abandoned meanwhile and must exit.
     pub(crate) fn record_call_end(&self, id: u64) -> bool {
         match lock(&self.workers).get_mut(&id) {
             Some(worker) => {
@@ -288,24 +302,24 @@ impl SupervisorState {
         }
     }
 
-    /// Gives up workers whose call does not return; says how many new ones are wanted.
+    /// Abandons workers whose call does not return. Returns the number of replacement workers to start.
     pub(crate) fn abandon_hung_workers(&self) -> usize {
         let mut workers = lock(&self.workers);
         let mut abandoned = workers
             .values()
             .filter(|worker| worker.is_abandoned)
             .count();
-        // A caller has given up (at half the limit), and nothing was answered meanwhile: the next ones need not wait as long.
+
+        // If a caller has timed out (at half the hang timeout) and no call has succeeded meanwhile, the HSM is stuck, and later callers need not wait as long.
         let mut calls = workers.values().filter_map(|worker| worker.current_call);
         let mut is_stuck = self.health() == SealHealth::Ok
-            && calls.any(|(since, hang_timeout)| {
-                since.elapsed() > hang_timeout / 2 && self.time_since_success() >= since.elapsed()
+            && calls.any(|call| {
+                call.started.elapsed() > call.hang_timeout / 2
+                    && self.time_since_success() >= call.started.elapsed()
             });
+
         for worker in workers.values_mut().filter(|worker| !worker.is_abandoned) {
-            if worker
-                .current_call
-                .is_some_and(|(since, hang_timeout)| since.elapsed() > hang_timeout)
-            {
+            if worker.current_call.is_some_and(CallInFlight::is_hung) {
                 if abandoned < MAX_ABANDONED_WORKERS {
                     worker.is_abandoned = true;
                     abandoned += 1;
@@ -319,6 +333,7 @@ impl SupervisorState {
             .filter(|worker| !worker.is_abandoned)
             .count();
         drop(workers);
+
         let timeout = self.config.call_deadline.saturating_mul(2);
         let connector = *lock(&self.connector_call_started);
         if is_stuck || connector.is_some_and(|since| since.elapsed() > timeout) {
@@ -327,42 +342,45 @@ impl SupervisorState {
         self.config.worker_count().saturating_sub(serving)
     }
 
-    /// Whether a call has been inside the module for longer than any may. Only the oldest counts: others may wait behind it.
+    /// Whether a call has exceeded its hang timeout. Only the oldest call counts, because the others may be waiting behind it.
     pub(crate) fn has_hung_call(&self) -> bool {
-        let timeout = self.config.call_deadline.saturating_mul(2);
-        let connector = lock(&self.connector_call_started).map(|since| (since, timeout));
+        let hang_timeout = self.config.call_deadline.saturating_mul(2);
+        let connector = lock(&self.connector_call_started).map(|started| CallInFlight {
+            started,
+            hang_timeout,
+        });
         let oldest = lock(&self.workers)
             .values()
             .filter_map(|worker| worker.current_call)
             .chain(connector)
             .min();
-        oldest.is_some_and(|(since, hang_timeout)| since.elapsed() > hang_timeout)
+        oldest.is_some_and(CallInFlight::is_hung)
     }
 
-    /// Notes that a login begins, or has succeeded.
+    /// Records that a login has started (`true`) or succeeded (`false`).
     pub(crate) fn set_login_pending(&self, pending: bool) {
         *lock(&self.login_started) = pending.then(Instant::now);
     }
 
-    /// Whether the end of this process would cut a login off, or the PIN guard's pause after one short.
+    /// Whether exiting this process would interrupt a login, or shorten the PIN guard's delay after one.
     pub(crate) fn is_login_pending(&self) -> bool {
         lock(&self.login_started)
             .is_some_and(|started| started.elapsed() < guard::LOGIN_RETRY_DELAY)
     }
 
-    /// Notes that the connector enters the module, or has left it.
+    /// Records that the connector is entering the module (`true`) or has left it (`false`).
     pub(crate) fn set_connector_in_module(&self, is_in_module: bool) {
         *lock(&self.connector_call_started) = is_in_module.then(Instant::now);
     }
 }
 
-/// Waits out the first attempt to connect; refuses at once in any other state than `Ok`.
+/// Waits for the first connection attempt to finish. Fails immediately in any other state except `Ok`.
 pub(crate) async fn wait_until_connected(
     mut health: watch::Receiver<SealHealth>,
     deadline: Instant,
 ) -> Result<(), HsmError> {
     let settled = health.wait_for(|health| *health != SealHealth::Connecting);
-    // A time-out leaves `Connecting`, which is refused below.
+    // After a timeout the state is still `Connecting`, which is rejected below.
     let _ = tokio::time::timeout_at(deadline.into(), settled).await;
     health.borrow().call_error().map_or(Ok(()), Err)
 }

@@ -1,12 +1,10 @@
-//! Worker threads: each takes jobs from the queue and carries them out in a session of its own.
+//! Worker threads. Each takes jobs from the queue and executes them in its own session.
 //!
 //! Invariants
-//! - A job whose deadline has passed, or whose caller no longer waits, never reaches the HSM: otherwise an outage is
-//!   followed by a storm of dead work.
-//! - A session that has answered an error is not used again: some modules keep the broken operation active.
-//! - A blob is called damaged only if it fails twice, and the canary of its key opens after each failure. Whatever the return code,
-//!   the cause may as well be another key or a broken HSM.
-//! - A probe that is due goes before the queue, so that no load can delay it.
+//! - A job whose deadline has passed, or whose caller no longer waits, never reaches the HSM. Otherwise a flood of obsolete work would follow an outage.
+//! - A session that has returned an error is not reused, because some modules keep the failed operation active.
+//! - A blob is reported as damaged only if it fails twice, and the canary of its key decrypts after each failure. Whatever the return code, the cause could also be a different key or a broken HSM.
+//! - A probe that is due runs before queued jobs, so that load cannot delay it.
 
 use std::{
     io,
@@ -35,7 +33,7 @@ use crate::{
     },
 };
 
-/// For so long after its last full proof, a session's chunks rely on the proof that their writers share. The manual states it.
+/// For this long after a session's last full proof, its chunks rely only on the proof that their writers share. The manual states it.
 const SESSION_PROOF_TTL: Duration = Duration::from_secs(1);
 
 /// Starts one more worker.
@@ -58,9 +56,21 @@ pub(crate) fn spawn(shared: &Arc<SupervisorState>) -> io::Result<()> {
 struct HsmWorker {
     shared: Arc<SupervisorState>,
     id: u64,
-    /// The session, and the context it belongs to.
-    cached_session: Option<(u64, Session)>,
+    cached_session: Option<CachedSession>,
     last_proof: Option<SessionProof>,
+}
+
+/// A worker's session, which is valid only in the context that it was opened in.
+struct CachedSession {
+    context_id: u64,
+    session: Session,
+}
+
+/// The result of executing one job.
+struct JobResult {
+    outcome: Result<(), HsmError>,
+    /// Whether the watcher abandoned the worker during the job, so that it must exit.
+    is_worker_abandoned: bool,
 }
 
 /// A worker's last full proof of a key that encrypts chunks.
@@ -71,7 +81,7 @@ struct SessionProof {
     started: Instant,
 }
 
-/// What becomes of a call that failed.
+/// How a worker proceeds after a failed call.
 enum HsmRetryDecision {
     Retry,
     Fail(HsmError),
@@ -96,16 +106,16 @@ impl HsmWorker {
                 continue;
             };
             shared.record_call_start(self.id, job.hang_timeout);
-            let (outcome, is_abandoned) = self.run_in_gate(&permit.conn, &mut job);
+            let result = self.run_in_gate(&permit.conn, &mut job);
             drop(permit);
-            job.task.finish(outcome);
-            if is_abandoned {
+            job.task.finish(result.outcome);
+            if result.is_worker_abandoned {
                 return;
             }
         }
     }
 
-    /// `None`: the queue is closed.
+    /// Returns a due probe or the next queued job, or `None` if the queue is closed.
     fn next_job(&self) -> Option<HsmJob> {
         if self.shared.claim_probe() {
             return Some(HsmJob::background(
@@ -116,15 +126,11 @@ impl HsmWorker {
         self.shared.jobs.recv_blocking().ok()
     }
 
-    /// Carries the job out; also says whether this worker was given up meanwhile.
-    fn run_in_gate(
-        &mut self,
-        conn: &HsmConnection,
-        job: &mut HsmJob,
-    ) -> (Result<(), HsmError>, bool) {
+    /// Executes `job`. The caller must hold a permit from the gate.
+    fn run_in_gate(&mut self, conn: &HsmConnection, job: &mut HsmJob) -> JobResult {
         let call_guard = conn.serialize_calls();
         let outcome = if job.deadline <= Instant::now() {
-            // It has waited for its turn too long.
+            // The deadline passed while the job waited for the call lock.
             Err(HsmError::Timeout)
         } else {
             let started = Instant::now();
@@ -137,7 +143,10 @@ impl HsmWorker {
             self.close_session();
         }
         drop(call_guard);
-        (outcome, is_abandoned)
+        JobResult {
+            outcome,
+            is_worker_abandoned: is_abandoned,
+        }
     }
 
     fn run_with_retry(&mut self, conn: &HsmConnection, job: &mut HsmJob) -> Result<(), HsmError> {
@@ -163,7 +172,7 @@ impl HsmWorker {
         job.task.run(conn, self.session(conn)?)
     }
 
-    /// The proof that direct writes share runs in any session, and a module may connect each session to another device.
+    /// Proves the key in this worker's session. The proof that direct writes share runs in an arbitrary session, and a module may connect each session to a different device.
     fn prove_session(&mut self, conn: &HsmConnection, version: u32) -> Result<(), HsmFault> {
         let is_proved = self.last_proof.is_some_and(|proof| {
             (proof.generation, proof.version) == (conn.generation, version)
@@ -195,6 +204,7 @@ impl HsmWorker {
             HsmFault::Final(error) => return HsmRetryDecision::Fail(error),
             HsmFault::Module(error) => error,
         };
+
         let class = classify(&error);
         match class {
             Pkcs11ErrorClass::Ambiguous
@@ -216,20 +226,22 @@ impl HsmWorker {
         }
     }
 
-    /// Has the canary tell whether `error` is the HSM's, or only this operation's. It runs in the session of the next attempt.
+    /// Uses the canary to distinguish a failure of the HSM from a failure of only this operation. Runs in the session of the next attempt.
     fn check_canary(
         &mut self,
         conn: &HsmConnection,
         job: &HsmJob,
         error: &Pkcs11Error,
     ) -> Result<(), HsmFault> {
-        // Other errors of an old key do not make a blob look damaged, and say nothing about the connection.
+        // Use the job's own key only for errors that could mark a blob as damaged. An old key's other errors say nothing about the connection.
         let may_be_damage = matches!(
             classify(error),
             Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous
         );
-        let key_use = job.key_use.filter(|_| may_be_damage);
-        let key = key_use.and_then(|usage| conn.key(usage.version()));
+        let key = match job.key_use {
+            Some(key_use) if may_be_damage => conn.key(key_use.version()),
+            Some(_) | None => None,
+        };
         check_key(conn, self.session(conn)?, key.or(conn.active_key()))
     }
 
@@ -239,7 +251,7 @@ impl HsmWorker {
         let reason = match fault {
             HsmFault::Module(error) => {
                 failure.is_login_lost = classify(&error) == Pkcs11ErrorClass::Login;
-                // Other codes may be an outage; the connector finds out.
+                // Other codes may mean an outage, which the connector determines.
                 failure.failed_proof = classify(&error) == Pkcs11ErrorClass::Data;
                 describe_pkcs11_error(&error)
             }
@@ -251,7 +263,7 @@ impl HsmWorker {
         self.report_failure(failure, reason)
     }
 
-    /// What an error means although the canary opens.
+    /// Handles an error that occurred although the canary decrypts.
     fn handle_error_on_healthy_hsm(
         &self,
         conn: &HsmConnection,
@@ -304,29 +316,32 @@ impl HsmWorker {
         HsmRetryDecision::Fail(unavailable(reason))
     }
 
-    /// The worker's session in `conn`'s context.
+    /// Returns the worker's session in the context of `conn`, opening one if necessary.
     fn session(&mut self, conn: &HsmConnection) -> Result<&Session, Pkcs11Error> {
         if self
             .cached_session
             .as_ref()
-            .is_some_and(|(context_id, _)| *context_id != conn.context_id)
+            .is_some_and(|cached| cached.context_id != conn.context_id)
         {
-            // Its context is gone, and with it the session; only the handle is left to be forgotten.
+            // Finalizing the context closed the session, so only the handle needs to be discarded.
             self.cached_session = None;
         }
         if self.cached_session.is_none() {
-            self.cached_session = Some((conn.context_id, conn.open_worker_session()?));
+            self.cached_session = Some(CachedSession {
+                context_id: conn.context_id,
+                session: conn.open_worker_session()?,
+            });
         }
         match &self.cached_session {
-            Some((_, session)) => Ok(session),
+            Some(cached) => Ok(&cached.session),
             None => Err(Pkcs11Error::InvalidValue),
         }
     }
 
-    /// Closes the session; only while inside the gate, so that its context still lives.
+    /// Closes the session. Call it only while inside the gate, so that the session's context still exists.
     fn close_session(&mut self) {
-        if let Some((_, session)) = self.cached_session.take()
-            && let Err(error) = session.close()
+        if let Some(cached) = self.cached_session.take()
+            && let Err(error) = cached.session.close()
         {
             tracing::debug!(
                 error = describe_pkcs11_error(&error),
@@ -336,7 +351,7 @@ impl HsmWorker {
     }
 }
 
-/// Gives up threads that hang and replaces them, until the connector ends.
+/// Abandons and replaces hung worker threads, until the module shuts down.
 pub(crate) fn run_watcher(shared: &Arc<SupervisorState>) {
     let poll_interval = (shared.config.call_deadline / 5)
         .clamp(Duration::from_millis(10), Duration::from_millis(500));

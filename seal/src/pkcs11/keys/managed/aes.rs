@@ -1,12 +1,10 @@
-//! What is done with a managed AES-256 key inside the module: finding it, making it, AES-GCM.
+//! Operations on a managed AES-256 key inside the module: lookup, generation and AES-GCM.
 //!
-//! Bytes of a ciphertext: `length of the IV u8 | IV | ciphertext of (0 | plaintext) | tag 16`; the zero is for modules that refuse
-//! empty input.
+//! Ciphertext format: `length of the IV u8 | IV | ciphertext of (0 | plaintext) | tag 16`. The zero byte is for modules that reject empty input.
 //!
 //! Invariants
-//! - A key is used only if it has the registered fingerprint: what another key under the label encrypts, no other node could decrypt.
-//! - The HSM's associated data begin with [`DOMAIN`], and no client chooses an IV. So even a seal's key, under whatever label, would
-//!   neither open nor make a seal's values here.
+//! - A key is used only if it has the registered fingerprint. No other node could decrypt what a different key with the same label encrypts.
+//! - The HSM's associated data begins with [`DOMAIN`], and clients cannot choose an IV. So even a seal key, under any label, could neither decrypt nor forge a seal's values here.
 
 use std::sync::OnceLock;
 
@@ -28,19 +26,19 @@ use crate::{
     secret::SecretBytes,
 };
 
-/// If it changes, nothing decrypts any more.
+/// Changing this makes all existing ciphertexts undecryptable.
 const DOMAIN: &[u8] = b"strongroom-managed-key/1";
-/// If it changes, no registered key is recognised. Not zeros: their encryption is GCM's authentication key.
+/// Changing this invalidates the fingerprint of every registered key. It must not be all zeros, whose encryption is GCM's authentication key.
 const CHECK_BLOCK: &[u8; 16] = b"strongroom check";
 
-/// What the HSM authenticates for a client's associated data, however long they are.
+/// Maps a client's associated data of any length to the fixed-size value that the HSM authenticates.
 pub(crate) fn associated_data(data: &[u8]) -> Vec<u8> {
-    // By AWS-LC, which is the module in the `fips` build: authentication depends on this hash.
+    // Use AWS-LC, the FIPS module of the `fips` build, because authentication depends on this hash.
     let hash = digest::digest(&digest::SHA256, data);
     [DOMAIN, hash.as_ref()].concat()
 }
 
-/// Finds or makes the key, and tries it.
+/// Finds the key, or generates it if `generate` is set, and tests it.
 pub(super) fn find_or_generate(
     conn: &HsmConnection,
     session: &Session,
@@ -67,25 +65,29 @@ pub(super) fn find_or_generate(
         conn.open_session(true)?
             .generate_key(&Mechanism::AesKeyGen, &template)?;
     }
+
     let key = name.find_one(session, ObjectClass::SECRET_KEY)?;
     if session.get_attributes(key, &[AttributeType::KeyType, AttributeType::ValueLen])?
         != aes256_attributes
     {
         return Err(unusable_key("the key in the HSM is not a 256-bit AES key"));
     }
+
+    // The key must decrypt its own output, and reject it under other associated data.
     let sealed = encrypt(session, key, DOMAIN, CHECK_BLOCK)?;
     if *decrypt(session, key, DOMAIN, &sealed)? != *CHECK_BLOCK
         || decrypt(session, key, &associated_data(&[]), &sealed).is_ok()
     {
         return Err(unusable_key("the HSM failed the AES-GCM self-test"));
     }
+
     Ok(ManagedPublicKey {
         key_type: HsmKeyType::Aes,
         der: fingerprint(session, key)?,
     })
 }
 
-/// The key that was registered.
+/// Finds the key and verifies that it is the registered one.
 fn find_registered_key(
     session: &Session,
     name: &ManagedKeyLabel,
@@ -96,7 +98,7 @@ fn find_registered_key(
     Ok(key)
 }
 
-/// Encrypts with the registered key, which is proved before and after.
+/// Encrypts with the registered key, whose fingerprint is verified before and after.
 pub(super) fn encrypt_with_proof(
     session: &Session,
     (name, public): (&ManagedKeyLabel, &ManagedPublicKey),
@@ -109,7 +111,7 @@ pub(super) fn encrypt_with_proof(
     Ok(sealed)
 }
 
-/// Decrypts with the registered key. A ciphertext is rejected only if the key is still that one, and decrypts another ciphertext.
+/// Decrypts with the registered key. A ciphertext is reported as `Rejected` only if the key still has its fingerprint and decrypts a test ciphertext.
 pub(super) fn decrypt_with_proof(
     conn: &HsmConnection,
     session: &Session,
@@ -119,14 +121,14 @@ pub(super) fn decrypt_with_proof(
 ) -> Result<SecretBytes, HsmFault> {
     let key = find_registered_key(session, name, public)?;
     match decrypt(session, key, aad, sealed) {
-        // Some modules say the same of a wrong tag and of a broken device. A client's garbage must not end everybody's connection.
+        // Some modules return the same code for a wrong tag and a broken device. One client's invalid input must not break the shared connection.
         Err(HsmFault::Module(error))
             if matches!(
                 classify(&error),
                 Pkcs11ErrorClass::Data | Pkcs11ErrorClass::Ambiguous
             ) =>
         {
-            // The failed operation may still be active in the old one.
+            // The failed operation may still be active in the old session.
             let session = &conn.open_session(false)?;
             verify_fingerprint(session, key, public)?;
             let check_ciphertext = encrypt(session, key, DOMAIN, CHECK_BLOCK)?;

@@ -11,40 +11,40 @@ use crate::{
     secret::random_array,
 };
 
-/// Objects that are counted under one name.
+/// Further objects that match a search are not counted.
 const MAX_SEARCH_RESULTS: usize = 16;
 
-/// What both halves of a pair are found by.
+/// The label and ID that identify a managed key, or both halves of a key pair.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ManagedKeyLabel {
     /// `CKA_LABEL`.
     pub label: String,
-    /// `CKA_ID`; empty: any.
+    /// `CKA_ID`. An empty ID matches any key.
     pub id: Vec<u8>,
 }
 
-/// Type and bits of a key.
+/// The type and size of a key.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum HsmKeyType {
-    /// 2048, 3072 or 4096.
+    /// RSA with 2048, 3072 or 4096 bits.
     Rsa(u32),
-    /// NIST's curve of 256, 384 or 521.
+    /// The NIST curve with 256, 384 or 521 bits.
     Ec(u32),
     /// AES-256.
     Aes,
 }
 
-/// What a key is recognised by.
+/// The public data that identifies a registered key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ManagedPublicKey {
-    /// Its type.
+    /// The key's type and size.
     pub key_type: HsmKeyType,
-    /// `SubjectPublicKeyInfo`; of an AES key, a fingerprint.
+    /// The DER `SubjectPublicKeyInfo`, or the fingerprint of an AES key.
     pub der: Vec<u8>,
 }
 
 impl ManagedKeyLabel {
-    /// Label and id for a new key.
+    /// Returns the label and ID attributes for a new key. Fails if any object already has either.
     pub(super) fn unused_name_attributes(
         &self,
         session: &Session,
@@ -58,11 +58,12 @@ impl ManagedKeyLabel {
             Attribute::Label(self.label.clone().into_bytes()),
             Attribute::Id(id),
         ];
-        // Some tokens replace what has the same id.
+        // Some tokens overwrite an object that has the same ID.
         for attribute in attributes.chunks(1) {
             if !find_objects(session, attribute)?.is_empty() {
                 return Err(unusable_key(
-                    "another object on the token has this key_label or key_id; choose different values",
+                    "another object on the token has this key_label or key_id; choose different \
+                     values",
                 ));
             }
         }
@@ -78,7 +79,9 @@ impl ManagedKeyLabel {
             Attribute::Class(class),
             Attribute::Label(self.label.clone().into_bytes()),
         ];
-        template.extend((!self.id.is_empty()).then(|| Attribute::Id(self.id.clone())));
+        if !self.id.is_empty() {
+            template.push(Attribute::Id(self.id.clone()));
+        }
         find_objects(session, &template)
     }
 
@@ -92,7 +95,8 @@ impl ManagedKeyLabel {
             [handle] => Ok(*handle),
             [] => {
                 let hint = format!(
-                    " of class {class}; every node's HSM needs the key, or set allow_generate_key to generate a new one"
+                    " of class {class}; every node's HSM needs the key, or set allow_generate_key \
+                     to generate a new one"
                 );
                 Err(HsmError::KeyMissing { label, hint }.into())
             }

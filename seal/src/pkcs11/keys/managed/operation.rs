@@ -14,29 +14,30 @@ use crate::{
     secret::SecretBytes,
 };
 
-/// What a helper is asked.
+/// A request to a helper process to use a managed key.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum ManagedKeyOperation {
-    /// Gives a [`ManagedPublicKey`] in JSON.
+    /// Finds or generates the key. Returns a [`ManagedPublicKey`] in JSON.
     Find {
         name: ManagedKeyLabel,
+        /// The type of key to find or generate.
         wanted: HsmKeyType,
         generate: bool,
     },
-    /// Gives the signature.
+    /// Returns the signature of `digest`.
     Sign {
         name: ManagedKeyLabel,
         public: ManagedPublicKey,
         digest: Vec<u8>,
         pss: bool,
     },
-    /// Gives the ciphertext of the input.
+    /// Returns the ciphertext of the input.
     Encrypt {
         name: ManagedKeyLabel,
         public: ManagedPublicKey,
         aad: Vec<u8>,
     },
-    /// Gives the plaintext of the input.
+    /// Returns the plaintext of the input.
     Decrypt {
         name: ManagedKeyLabel,
         public: ManagedPublicKey,
@@ -45,7 +46,7 @@ pub(crate) enum ManagedKeyOperation {
 }
 
 impl ManagedKeyOperation {
-    /// How many times the usual deadline it may take.
+    /// The operation's deadline, as a multiple of the configured call deadline.
     pub(crate) fn deadline_factor(&self) -> u32 {
         match self {
             Self::Find { .. } => KEYGEN_DEADLINE_FACTOR,
@@ -53,7 +54,7 @@ impl ManagedKeyOperation {
         }
     }
 
-    /// May be repeated.
+    /// Executes the operation. Safe to retry.
     pub(crate) fn run(
         &self,
         conn: &HsmConnection,

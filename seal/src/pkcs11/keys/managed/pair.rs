@@ -1,8 +1,8 @@
-//! What is done with a managed key inside the module: finding it, making it, signing. Secret keys are in `aes.rs`.
+//! Operations on a managed key pair inside the module: lookup, generation and signing. Secret keys are in `aes.rs`.
 //!
 //! Invariants
 //! - Only private keys sign, and only digests: RSA never gets raw input.
-//! - Nothing on a token is changed or removed, and no key is made under a label or id that any object has.
+//! - Nothing on a token is changed or removed, and no key is generated with a label or ID that an object already has.
 //!
 //! Source: PKCS#11 3.1 §6.1 and §6.3; RFC 8017 §9.2; RFC 5480.
 
@@ -29,7 +29,7 @@ const SUPPORTED_RSA_BITS: [u32; 3] = [2048, 3072, 4096];
 
 struct ManagedKeyHash {
     algorithm: &'static digest::Algorithm,
-    /// The last arc of its identifier.
+    /// The last arc of the hash's OID.
     oid_arc: u64,
     mechanism: MechanismType,
     mgf: PkcsMgfType,
@@ -77,7 +77,7 @@ impl ManagedKeyHash {
 struct ManagedKeyCurve {
     bits: u32,
     oid: &'static [u64],
-    /// Of an uncompressed point.
+    /// Length of an uncompressed point, in bytes.
     point_len: usize,
     hash: &'static digest::Algorithm,
     verification: &'static s::EcdsaVerificationAlgorithm,
@@ -115,7 +115,7 @@ impl ManagedKeyCurve {
             .ok_or_else(unsupported_key_type)
     }
 
-    /// What ECDSA makes of `digest`, at the length of the curve's own hash.
+    /// Truncates or left-pads `digest` to the length of the curve's own hash, which ECDSA treats as the same input.
     fn fit_digest(&self, digest: &[u8]) -> Vec<u8> {
         let len = self.hash.output_len();
         let used = digest.get(..len).unwrap_or(digest);
@@ -160,6 +160,7 @@ fn generate_pair(
             ))],
         ),
     };
+
     public.extend([
         Attribute::Token(true),
         Attribute::Verify(true),
@@ -167,6 +168,7 @@ fn generate_pair(
         Attribute::Wrap(false),
     ]);
     public.extend_from_slice(&name_attributes);
+
     let mut private = vec![
         Attribute::Token(true),
         Attribute::Private(true),
@@ -177,6 +179,7 @@ fn generate_pair(
         Attribute::Unwrap(false),
     ];
     private.extend(name_attributes);
+
     session.generate_key_pair(&mechanism, &public, &private)?;
     Ok(())
 }
@@ -189,6 +192,7 @@ fn read_public_key(session: &Session, handle: ObjectHandle) -> Result<ManagedPub
     } else {
         [AttributeType::EcParams, AttributeType::EcPoint]
     };
+
     let (key_type, algorithm, key) =
         match session.get_attributes(handle, &attribute_types)?.as_slice() {
             [Attribute::Modulus(n), Attribute::PublicExponent(e)] => {
@@ -209,7 +213,7 @@ fn read_public_key(session: &Session, handle: ObjectHandle) -> Result<ManagedPub
                     .iter()
                     .find(|curve| der_oid(curve.oid) == *id)
                     .ok_or_else(unsupported_key_type)?;
-                // The standard has it in an OCTET STRING; some modules give it bare.
+                // The standard wraps the point in an OCTET STRING, but some modules return it bare.
                 let point = point
                     .rchunks_exact(curve.point_len)
                     .next()
@@ -222,6 +226,7 @@ fn read_public_key(session: &Session, handle: ObjectHandle) -> Result<ManagedPub
             }
             _ => return Err(unsupported_key_type()),
         };
+
     let key = yasna::construct_der(|der| der.write_bitvec_bytes(&key, key.len() * 8));
     Ok(ManagedPublicKey {
         key_type,
@@ -241,6 +246,7 @@ pub(super) fn sign(
         .find(|hash| hash.algorithm.output_len() == digest.len());
     let hash = hash
         .ok_or_else(|| unusable_key("only SHA-256, SHA-384 and SHA-512 digests can be signed"))?;
+
     match public.key_type {
         HsmKeyType::Aes => Err(unusable_key("an AES key cannot sign")),
         HsmKeyType::Rsa(_) if pss => {
@@ -265,7 +271,7 @@ pub(super) fn sign(
     }
 }
 
-/// A label does not prove which key has signed, and a faulty RSA signature gives the key away.
+/// Returns `signature` only if the registered public key verifies it. A label does not prove which key signed, and a faulty RSA signature leaks the key.
 fn verify_signature(
     signature: Vec<u8>,
     public: &ManagedPublicKey,
@@ -279,7 +285,8 @@ fn verify_signature(
         return Ok(signature);
     }
     Err(unusable_key(
-        "the signature does not verify: this node's HSM has another key with this label, not the one that was registered",
+        "the signature does not verify: this node's HSM has another key with this label, not the \
+         one that was registered",
     ))
 }
 
@@ -299,6 +306,7 @@ fn der_sequence(parts: &[Vec<u8>]) -> Vec<u8> {
 
 fn unsupported_key_type() -> HsmFault {
     unusable_key(
-        "a managed key pair must be RSA with 2048, 3072 or 4096 key_bits, or on the curve P256, P384 or P521",
+        "a managed key pair must be RSA with 2048, 3072 or 4096 key_bits, or on the curve P256, \
+         P384 or P521",
     )
 }
