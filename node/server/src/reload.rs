@@ -1,10 +1,10 @@
-//! On SIGHUP, reads the configuration again and takes over its `seal` stanzas.
+//! On SIGHUP, rereads the configuration and applies its `seal` stanzas.
 //!
-//! What that means for the cluster is decided in [`seal_key`](super::rotation::seal_key), as after a restart.
+//! The consequences for the cluster are decided in [`seal_key`](super::rotation::seal_key), as after a restart.
 //!
 //! Invariants
-//! - All stanzas are taken, or none; the log says which. If they are as before, no seal is touched.
-//! - Whether operators unseal this node, by unseal keys or break-glass shares, stays as it was at the start.
+//! - Either all stanzas are applied or none, and the log says which. If they are unchanged, no seal is touched.
+//! - A reload cannot change whether the node is unsealed manually, with unseal keys or break-glass shares.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{keys::seals::build_seals, process::hsm_helper, shared::SharedNodeState};
 
-/// Runs as long as the node.
+/// Reloads the seals on every SIGHUP. Runs for the lifetime of the node.
 pub(super) async fn run(shared: Arc<SharedNodeState>) {
     if shared.config.paths.is_empty() {
         return;
@@ -37,11 +37,14 @@ async fn reload_seals(shared: &SharedNodeState) -> Result<(), String> {
         tokio::task::spawn_blocking(move || config::load(&paths, &Environment::from_process()));
     let loaded = loaded.await.map_err(|error| format_chain(&error))?;
     let LoadedConfig { config, warnings } = loaded.map_err(|error| format_chain(&error))?;
-    let (before, after) = (shared.seals.borrow().clone(), config.seals());
+
+    let before = shared.seals.borrow().clone();
+    let after = config.seals();
     if before == after {
         tracing::info!("reloading the seals: nothing has changed");
         return Ok(());
     }
+
     let is_manual_unseal =
         |seals: &SealStanzas| seals.break_glass || seals.first.seal.needs_unseal_keys();
     if is_manual_unseal(&before) || is_manual_unseal(&after) {
@@ -49,13 +52,14 @@ async fn reload_seals(shared: &SharedNodeState) -> Result<(), String> {
             "a change to or from a Shamir seal, or with break_glass, requires a restart".to_owned(),
         );
     }
-    // PIN guards are in the data directory: another one would know of no refused PIN.
+    // PIN guards are stored in the data directory, so another directory would have no record of rejected PINs.
     if config.storage.path != shared.config.storage.path {
         return Err(
             "the configuration specifies a different data directory, which requires a restart"
                 .to_owned(),
         );
     }
+
     let unchanged: Vec<_> = after
         .iter_named()
         .filter(|new| {
@@ -73,12 +77,14 @@ async fn reload_seals(shared: &SharedNodeState) -> Result<(), String> {
             });
         }
     }
+
     shared
         .hsm
         .reload(seals, &unchanged)
         .await
         .map_err(|error| format_chain(&error))?;
     shared.seals.send_replace(after);
+
     for warning in warnings {
         tracing::warn!("{warning}");
     }

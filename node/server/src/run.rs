@@ -1,8 +1,6 @@
 //! The process: its runtime, listeners and signals.
 //!
-//! Order of start: harden the process, read the configuration, open the client port (health answers from the first
-//! moment), connect the HSM, then whatever the data directory says (see [`lifecycle`]). Order of stop: transfer
-//! leadership, drain clients, stop Raft, close the HSM.
+//! Startup order: harden the process, read the configuration, open the client port (so that health checks get a response from the start), connect the HSM, then proceed according to the data directory (see [`lifecycle`]). Shutdown order: transfer leadership, drain clients, stop Raft, close the HSM.
 
 use std::{
     panic::AssertUnwindSafe,
@@ -44,34 +42,30 @@ use crate::{
         scheduling, systemd,
     },
     reload,
-    shared::{self, NodePhase, SharedNodeState},
+    shared::{self, LifecycleRequest, NodePhase, SharedNodeState},
     stop,
 };
 
-/// Threads for requests and Raft, however few cores there are: at least two, since one may block on the disk while the other
-/// answers requests (the log is written on a thread of its own). More threads than cores cost time: with three on two cores a
-/// request takes a twentieth longer.
+/// The minimum number of threads for requests and Raft: one may block on the disk while the other serves requests (the log is written on its own thread). More threads than cores cost time: with three on two cores, a request takes 5% longer.
 const MIN_WORKERS: usize = 2;
-/// Threads for the disk end when they have had no work for so long. They take turns at the watchdog's poll of the disk, every 200 ms, so
-/// as many stay as that fits in here, with their stacks and the allocator's caches. One must: work fails if there is none and none
-/// can be started.
+/// How long an idle blocking thread lives. These threads take turns at the watchdog's disk poll, every 200 ms, so as many survive as there are polls in this period, each with its stack and allocator caches. At least one must survive: work fails if there is no thread and none can be started.
 const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(500);
-/// Open requests get this long to end at shutdown.
+/// How long requests in flight may take to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// The same, when there is nothing left that could answer them.
+/// The drain timeout after a fatal error, when nothing is left that could serve the requests.
 const FATAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs a node until a signal ends it; with `development`, one that is ready to be tried out. 0: stopped as told; 1: could not start or
-/// cannot go on.
+/// Runs a node until a signal stops it; with `development`, a development server that is ready for use. The exit code is 0 after a requested stop, and 1 if the node could not start or continue.
 pub fn run(config: Arc<ServerConfig>, development: Option<DevServerOptions<'_>>) -> ExitCode {
     strongroom_telemetry::install();
     strongroom_raft::set_cache_size(memory::cache_bytes(config.cache_size));
-    // Before there are other threads: they take it over.
+    // This must precede the start of other threads, which inherit the policy.
     scheduling::use_batch_scheduling();
     strongroom_kit::cpu_pool::configure(
         config.cpu_pool_threads,
         low_priority::lower_thread_priority,
     );
+
     let workers = std::thread::available_parallelism().map_or(MIN_WORKERS, usize::from);
     let runtime = match tokio::runtime::Builder::new_multi_thread()
         .worker_threads(workers.max(MIN_WORKERS))
@@ -85,10 +79,11 @@ pub fn run(config: Arc<ServerConfig>, development: Option<DevServerOptions<'_>>)
             return ExitCode::FAILURE;
         }
     };
-    // A panic must not wait, on its way out, for threads that never end.
+
+    // Catch a panic, so that unwinding does not wait for threads that never exit.
     let serving = AssertUnwindSafe(|| runtime.block_on(serve(config, development)));
     let outcome = std::panic::catch_unwind(serving);
-    // Worker threads may sit in a call to the HSM that never returns.
+    // Worker threads may be stuck in an HSM call that never returns.
     runtime.shutdown_timeout(Duration::from_secs(2));
     match outcome.unwrap_or_else(|_| Err("the node panicked".to_owned())) {
         Ok(()) => ExitCode::SUCCESS,
@@ -106,15 +101,73 @@ async fn serve(
     harden::harden(!config.disable_mlock).map_err(|error| format_chain(&error))?;
     strongroom_core::augment_entropy(strongroom_seal::entropy::mix);
     let (request_sender, request_receiver) = mpsc::channel(1);
-    let hsm = Hsm::with_seals(build_seals(&config.seals(), &config), config.break_glass)
-        .map_err(|error| format_chain(&error))?;
     let stop = CancellationToken::new();
-    let shared = Arc::new(SharedNodeState {
-        config: Arc::clone(&config),
+    let shared = build_shared_state(&config, request_sender, &stop)?;
+    port::held_requests_counter();
+    let telemetry_task = tokio::spawn(strongroom_telemetry::run_interval_timer());
+
+    let stop_listeners = CancellationToken::new();
+    let mut listener_tasks = JoinSet::new();
+    let certificates = start_tcp_listeners(&shared, &mut listener_tasks, &stop_listeners).await?;
+    start_unix_listeners(&shared, &mut listener_tasks, &stop_listeners).await?;
+
+    let signal_task = tokio::spawn(watch_signals(
+        stop.clone(),
+        certificates,
+        Arc::clone(&shared),
+    ));
+    let reload_task = tokio::spawn(reload::run(Arc::clone(&shared)));
+    let outcome = tokio::select! {
+        outcome = lifecycle::drive(Arc::clone(&shared), request_receiver, stop.clone()) => outcome,
+        // A listener exits only when `stop_listeners` is cancelled, below.
+        Some(_) = listener_tasks.join_next() => Err(FatalError::Task("a listener")),
+        error = development::prepare(&shared, development) => Err(error),
+    };
+
+    stop.cancel();
+    reload_task.abort();
+    systemd::notify_stopping().await;
+    let drain_timeout = match &outcome {
+        Ok(()) => {
+            stop::prepare_shutdown(&shared).await;
+            DRAIN_TIMEOUT
+        }
+        Err(error) => {
+            // Log it now, because a hung disk can block the rest of the shutdown.
+            tracing::error!(error = %format_chain(error), "fatal error; the node is stopping");
+            FATAL_DRAIN_TIMEOUT
+        }
+    };
+
+    // Clients are disconnected first. If this node was the leader, a new one has been elected by now.
+    stop_listeners.cancel();
+    let drained = tokio::time::timeout(drain_timeout, async {
+        while listener_tasks.join_next().await.is_some() {}
+    });
+    if drained.await.is_err() {
+        tracing::warn!("some requests did not finish before the shutdown timeout and were aborted");
+    }
+
+    // No request is left that could use a key.
+    stop::close(&shared).await;
+    signal_task.abort();
+    telemetry_task.abort();
+    outcome.map_err(|error| format_chain(&error))
+}
+
+fn build_shared_state(
+    config: &Arc<ServerConfig>,
+    lifecycle_requests: mpsc::Sender<LifecycleRequest>,
+    stop: &CancellationToken,
+) -> Result<Arc<SharedNodeState>, String> {
+    let hsm = Hsm::with_seals(build_seals(&config.seals(), config), config.break_glass)
+        .map_err(|error| format_chain(&error))?;
+    Ok(Arc::new(SharedNodeState {
+        config: Arc::clone(config),
         seals: watch::Sender::new(config.seals()),
         hsm,
-        phase: ArcSwap::from_pointee(initial_phase(&config)),
-        lifecycle_requests: request_sender,
+        phase: ArcSwap::from_pointee(initial_phase(config)),
+        lifecycle_requests,
         restorer: Arc::default(),
         unseal_attempt: SharedUnsealAttempt::default(),
         init_attempt_id: ArcSwapOption::empty(),
@@ -123,14 +176,18 @@ async fn serve(
         stop: stop.clone(),
         started_at: Instant::now(),
         core_changed: Arc::default(),
-        limits: shared_limits(&config),
-    });
-    port::held_requests_counter();
-    let telemetry_task = tokio::spawn(strongroom_telemetry::run_interval_timer());
-    let stop_listeners = CancellationToken::new();
-    let mut listener_tasks = JoinSet::new();
+        limits: shared_limits(config),
+    }))
+}
+
+/// Binds each TCP listener and spawns it into `tasks`. Returns their certificates, to be reloaded on SIGHUP.
+async fn start_tcp_listeners(
+    shared: &Arc<SharedNodeState>,
+    tasks: &mut JoinSet<()>,
+    stop: &CancellationToken,
+) -> Result<Vec<Arc<ReloadableCert>>, String> {
     let mut certificates = Vec::new();
-    for listener in &config.listeners {
+    for listener in &shared.config.listeners {
         let socket = TcpListener::bind(listener.address)
             .await
             .map_err(|error| format!("listening on {}: {error}", listener.address))?;
@@ -145,82 +202,52 @@ async fn serve(
             }
         };
         tracing::info!(address = %listener.address, tls = tls.is_some(), "listening");
-        let node = Arc::new(NodePort(Arc::clone(&shared)));
+
+        let node = Arc::new(NodePort(Arc::clone(shared)));
         let settings = listener_settings(&shared.config, listener, &shared.limits);
-        listener_tasks.spawn(listen::serve(
+        tasks.spawn(listen::serve(
             socket,
             listener.timeouts,
             listener.proxy_protocol.clone(),
             tls,
             Service::client_api(node, settings),
-            stop_listeners.clone(),
+            stop.clone(),
         ));
     }
+    Ok(certificates)
+}
 
-    for listener in &config.unix_listeners {
+/// Binds each Unix listener and spawns it into `tasks`.
+async fn start_unix_listeners(
+    shared: &Arc<SharedNodeState>,
+    tasks: &mut JoinSet<()>,
+    stop: &CancellationToken,
+) -> Result<(), String> {
+    for listener in &shared.config.unix_listeners {
         let path = listener.socket.path.display();
         let socket = unix::bind(&listener.socket)
             .await
             .map_err(|error| format!("listening on {path}: {error}"))?;
         tracing::info!(%path, "listening");
-        let node = Arc::new(NodePort(Arc::clone(&shared)));
+
+        let node = Arc::new(NodePort(Arc::clone(shared)));
         let settings = listener_settings(&shared.config, &listener.http, &shared.limits);
-        listener_tasks.spawn(listen::serve(
+        tasks.spawn(listen::serve(
             socket,
             listener.http.timeouts,
             listener.http.proxy_protocol.clone(),
             None,
             Service::client_api(node, settings),
-            stop_listeners.clone(),
+            stop.clone(),
         ));
     }
-
-    let signal_task = tokio::spawn(watch_signals(
-        stop.clone(),
-        certificates,
-        Arc::clone(&shared),
-    ));
-    let reload_task = tokio::spawn(reload::run(Arc::clone(&shared)));
-    let outcome = tokio::select! {
-        outcome = lifecycle::drive(Arc::clone(&shared), request_receiver, stop.clone()) => outcome,
-        // They end when they are told to, below.
-        Some(_) = listener_tasks.join_next() => Err(FatalError::Task("a listener")),
-        error = development::prepare(&shared, development) => Err(error),
-    };
-    stop.cancel();
-    reload_task.abort();
-    systemd::notify_stopping().await;
-    let drain_timeout = match &outcome {
-        Ok(()) => {
-            stop::prepare_shutdown(&shared).await;
-            DRAIN_TIMEOUT
-        }
-        Err(error) => {
-            // Now: a disk that hangs can hold up the rest.
-            tracing::error!(error = %format_chain(error), "fatal error; the node is stopping");
-            FATAL_DRAIN_TIMEOUT
-        }
-    };
-    // Clients learn first; a new leader has been chosen by now if this node led.
-    stop_listeners.cancel();
-    let drained = tokio::time::timeout(drain_timeout, async {
-        while listener_tasks.join_next().await.is_some() {}
-    });
-    if drained.await.is_err() {
-        tracing::warn!("some requests did not finish before the shutdown timeout and were aborted");
-    }
-    // Nobody is left who may use a key.
-    stop::close(&shared).await;
-    signal_task.abort();
-    telemetry_task.abort();
-    outcome.map_err(|error| format_chain(&error))
+    Ok(())
 }
 
-/// What `seal-status` says until the data directory has been opened, which takes a while after a crash.
+/// The phase that `sys/seal-status` reports until the data directory has been opened, which takes a while after a crash.
 fn initial_phase(config: &ServerConfig) -> NodePhase {
     let dir = &config.storage.path;
-    // A join that was cut off, or a node that has left, may have the one file and not be a member. What does not parse is reported by
-    // the lifecycle.
+    // After an interrupted join, or after leaving, a node may have a seal file without being a member. The lifecycle task reports files that do not parse.
     let is_member =
         matches!(RaftIdentity::load(dir), Ok(Some(_))) && matches!(leave::has_left(dir), Ok(false));
     match SealBundle::load(dir) {
@@ -233,7 +260,7 @@ fn initial_phase(config: &ServerConfig) -> NodePhase {
     }
 }
 
-/// First TERM or INT stops in order, a second exits at once; HUP reads the TLS certificates again and opens the log and audit files anew.
+/// The first SIGTERM or SIGINT starts a graceful shutdown, and a second exits immediately. SIGHUP reloads the TLS certificates and reopens the log and audit files.
 async fn watch_signals(
     stop: CancellationToken,
     certificates: Vec<Arc<ReloadableCert>>,
@@ -247,7 +274,8 @@ async fn watch_signals(
         tracing::error!("signal handlers could not be installed; stop the node with SIGKILL");
         return;
     };
-    // Not earlier: the service manager may answer with a signal.
+
+    // Report readiness only once the handlers are installed, because the service manager may respond with a signal.
     systemd::notify_ready().await;
     loop {
         tokio::select! {
@@ -260,7 +288,10 @@ async fn watch_signals(
                 for certificate in &certificates {
                     match certificate.reload() {
                         Ok(()) => tracing::info!("reloaded the TLS certificates"),
-                        Err(error) => tracing::error!(error = %format_chain(&error), "reloading failed; the old TLS certificate stays in use"),
+                        Err(error) => tracing::error!(
+                            error = %format_chain(&error),
+                            "reloading failed; the old TLS certificate stays in use"
+                        ),
                     }
                 }
                 if let Some(core) = shared.unsealed().and_then(|unsealed| unsealed.core()) {
@@ -274,6 +305,7 @@ async fn watch_signals(
             _ = term.recv() => {}
             _ = int.recv() => {}
         }
+
         if stop.is_cancelled() {
             tracing::warn!("received a second signal; exiting immediately");
             strongroom_base::process::exit(1);

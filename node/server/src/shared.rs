@@ -38,52 +38,53 @@ use crate::{
     unsealed_node::UnsealedNode,
 };
 
-/// For `seal-status`, and for who would have it join again.
+/// Shown in `sys/seal-status`, and returned for a join request, after the node was removed.
 pub(crate) const REMOVED_MESSAGE: &str =
     "this node was removed from the cluster; to rejoin, start it with an empty data directory";
 
-/// For `seal-status`, as long as it is so.
+/// Shown in `sys/seal-status` while a static seal is enabled.
 const NO_HSM_WARNING: &str =
     "no HSM protects the keys: the seal key is in the server's configuration (seal \"static\")";
 
-/// For `seal-status`, when the configuration names another seal than the cluster has.
-const MIGRATION_NEEDED_WARNING: &str = "the cluster's seal differs from the one in this node's configuration; to migrate, provide the recovery or unseal \
-    keys with `operator unseal -migrate`";
-const MIGRATION_PENDING_WARNING: &str = "the seal migration starts when every node has the new seal and the leader is authorized to migrate";
+/// Shown in `sys/seal-status` when the configured seal differs from the cluster's.
+const MIGRATION_NEEDED_WARNING: &str = "the cluster's seal differs from the one in this node's \
+    configuration; to migrate, provide the recovery or unseal keys with `operator unseal \
+    -migrate`";
+const MIGRATION_PENDING_WARNING: &str = "the seal migration starts when every node has the new \
+    seal and the leader is authorized to migrate";
 
-/// For `seal-status`, as long as it is so.
-const BREAK_GLASS_WARNING: &str = "break_glass is set: if the cluster has a break-glass key, unseal this node with its shares (`operator unseal \
-    -migrate`); remove the setting and restart when sys/sealwrap/rewrap reports fully_wrapped";
+/// Shown in `sys/seal-status` while `break_glass` is set.
+const BREAK_GLASS_WARNING: &str = "break_glass is set: if the cluster has a break-glass key, \
+    unseal this node with its shares (`operator unseal -migrate`); remove the setting and restart \
+    when sys/sealwrap/rewrap reports fully_wrapped";
 
-/// For `seal-status`, before anything has happened.
+/// Shown in `sys/seal-status` at the very start of the process.
 pub(crate) const STARTING_MESSAGE: &str = "starting";
 
-/// Where the node is in its life.
+/// The node's position in its lifecycle.
 pub(crate) enum NodePhase {
-    /// The data directory has not been read, and its files alone do not tell whether this node is in a cluster: it may be new, or its
-    /// init or join was cut off.
+    /// The data directory has not been opened, and its files alone do not show whether this node is in a cluster: it may be new, or its init or join was interrupted.
     Starting,
-    /// No cluster yet; holds why a join does not get on, for `seal-status`.
+    /// The node is in no cluster yet. `reason` says why a join is not progressing, for `sys/seal-status`.
     Uninitialized { reason: Option<String> },
-    /// A cluster takes this node, or can be made of a snapshot here, as soon as operators have given its unseal keys. Nothing of it is on
-    /// disk yet.
+    /// The node can join a cluster, or create one from a snapshot, as soon as operators have provided that cluster's unseal keys. Nothing of the cluster is on disk yet.
     Joining { config: SealConfig, reason: String },
-    /// Keys are wrapped; holds why they stay so.
+    /// The keys are still wrapped; `reason` says why.
     Sealed {
         config: SealConfig,
         reason: String,
-        /// An attempt to unseal has failed: nobody knows how long it takes from here on.
+        /// An unseal attempt has failed, so there is no telling how long unsealing will take.
         unseal_failed: bool,
     },
-    /// Raft runs and the keyring is open.
+    /// Raft is running and the keyring is decrypted.
     Unsealed(Arc<UnsealedNode>),
     /// The cluster has removed this node.
     Removed { config: SealConfig },
 }
 
-/// A client's request that the lifecycle carries out.
+/// A client's request that the lifecycle task executes.
 pub(crate) enum LifecycleRequest {
-    /// Makes a new cluster of a snapshot.
+    /// Creates a new cluster from a snapshot.
     Restore {
         candidate: Box<RestoreCandidate>,
         id: [u8; 16],
@@ -92,7 +93,7 @@ pub(crate) enum LifecycleRequest {
     },
     Init {
         request: InitRequest,
-        /// What the root token must be, if that matters.
+        /// The value for the root token, if the caller chooses one.
         root_token: Option<Zeroizing<String>>,
         reply: oneshot::Sender<Result<InitResult, InitError>>,
     },
@@ -102,31 +103,31 @@ pub(crate) enum LifecycleRequest {
     },
 }
 
-/// Shared by listeners and lifecycle.
+/// The state that the listeners share with the lifecycle task.
 pub(crate) struct SharedNodeState {
     pub(crate) config: Arc<ServerConfig>,
-    /// Those of `config`, or what a reload has put in their place.
+    /// The `seal` stanzas of `config`, or those of the latest reload.
     pub(crate) seals: watch::Sender<SealStanzas>,
     pub(crate) hsm: Hsm,
     pub(crate) phase: ArcSwap<NodePhase>,
     pub(crate) lifecycle_requests: mpsc::Sender<LifecycleRequest>,
-    /// The unseal keys that operators have given so far.
+    /// The unseal keys that operators have provided so far.
     pub(crate) unseal_attempt: SharedUnsealAttempt,
-    /// One restore at a time, whatever the node is.
+    /// Allows only one restore at a time, in any phase.
     pub(crate) restorer: Arc<RestoreCoordinator>,
-    /// Names the attempt to make a cluster that this node is at, or has succeeded with.
+    /// Identifies this node's attempt to initialize a cluster, while it runs and after it has succeeded.
     pub(crate) init_attempt_id: ArcSwapOption<String>,
     /// Whether this process has joined a cluster, as opposed to having started as a member.
     pub(crate) has_joined: AtomicBool,
-    /// Told to stop: still serving, but clients should send nothing new.
+    /// A stop was requested: the node still serves, but clients should send no new requests.
     pub(crate) shutting_down: AtomicBool,
-    /// Told to stop, or unable to go on.
+    /// Cancelled when a stop is requested or the node cannot continue.
     pub(crate) stop: CancellationToken,
     /// See [`STARTUP_HOLD_TIMEOUT`].
     pub(crate) started_at: Instant,
-    /// Notified when there may be a core that was not there before.
+    /// Notified when a new core may be available.
     pub(crate) core_changed: Arc<Notify>,
-    /// What all listeners together may have in flight.
+    /// The limits on requests in flight, across all listeners.
     pub(crate) limits: RequestLimits,
 }
 
@@ -138,7 +139,7 @@ impl SharedNodeState {
 
     pub(crate) fn unsealed(&self) -> Option<Arc<UnsealedNode>> {
         match &**self.phase.load() {
-            NodePhase::Unsealed(running) => Some(Arc::clone(running)),
+            NodePhase::Unsealed(unsealed) => Some(Arc::clone(unsealed)),
             NodePhase::Starting
             | NodePhase::Uninitialized { .. }
             | NodePhase::Joining { .. }
@@ -147,7 +148,7 @@ impl SharedNodeState {
         }
     }
 
-    /// The part that features use.
+    /// Returns the part of this state that features use.
     pub(crate) fn host(&self) -> HostHandle {
         HostHandle {
             config: Arc::clone(&self.config),
@@ -156,16 +157,16 @@ impl SharedNodeState {
         }
     }
 
-    /// For a snapshot that is to become a new cluster.
+    /// Returns a prover for a snapshot from which a new cluster will be created.
     pub(crate) fn prover(&self) -> KeyProver {
         KeyProver {
             host: Arc::new(self.host()),
             restorer: Arc::clone(&self.restorer),
-            seal_token: self.unsealed().map(|running| running.seal_token.clone()),
+            seal_token: self.unsealed().map(|unsealed| unsealed.seal_token.clone()),
         }
     }
 
-    /// Has the lifecycle make a cluster.
+    /// Requests that the lifecycle task initialize a cluster, and waits for the result.
     pub(crate) async fn init(
         &self,
         request: InitRequest,
@@ -188,7 +189,7 @@ impl SharedNodeState {
             .unwrap_or_else(|_| Err(InitError::Failed("the node is shutting down".to_owned())))
     }
 
-    /// Whether it is the lifecycle that says what becomes of an order to make, join or restore a cluster.
+    /// Whether the node may be in no cluster, so that the lifecycle task must decide on an init, join or restore request.
     pub(crate) fn may_be_uninitialized(&self) -> bool {
         let phase = self.phase.load();
         matches!(
@@ -197,11 +198,12 @@ impl SharedNodeState {
         )
     }
 
-    /// Whether there will be a core in a moment, without anybody's doing.
+    /// Whether a core is expected shortly without an operator's action, so that requests should wait for it.
     pub(crate) fn expects_core_soon(&self) -> bool {
         if self.stop.is_cancelled() {
             return false;
         }
+
         let uptime = self.started_at.elapsed();
         match &**self.phase.load() {
             NodePhase::Starting => uptime < STARTUP_HOLD_TIMEOUT,
@@ -221,10 +223,10 @@ impl SharedNodeState {
                 | SealHealth::Misconfigured { .. }
                 | SealHealth::Stuck => false,
             },
-            NodePhase::Unsealed(running) => {
-                running.serving.is_rebuilding()
+            NodePhase::Unsealed(unsealed) => {
+                unsealed.serving.is_rebuilding()
                     || (uptime < STARTUP_HOLD_TIMEOUT
-                        && running.serving.unavailable_reason.load().is_none())
+                        && unsealed.serving.unavailable_reason.load().is_none())
             }
             NodePhase::Uninitialized { .. }
             | NodePhase::Joining { .. }
@@ -232,7 +234,7 @@ impl SharedNodeState {
         }
     }
 
-    /// Whether the cluster is to change to another seal, the one of this node's configuration; and whether operators have agreed here.
+    /// Returns `Some` if the cluster must migrate to the seal in this node's configuration. The value says whether operators have authorized the migration on this node.
     pub(crate) fn migration_state(&self) -> Option<bool> {
         let needs_migration = |config: &SealConfig| self.hsm.is_migration(config);
         let is_pending = match &**self.phase.load() {
@@ -242,30 +244,30 @@ impl SharedNodeState {
             NodePhase::Joining { config, .. } | NodePhase::Sealed { config, .. } => {
                 needs_migration(config)
             }
-            NodePhase::Unsealed(running) => {
-                needs_migration(&running.key_store.bundle.load().config)
+            NodePhase::Unsealed(unsealed) => {
+                needs_migration(&unsealed.key_store.bundle.load().config)
             }
         };
         is_pending.then(|| self.hsm.is_migration_allowed())
     }
 
-    /// How the seal is that this node needs.
+    /// The health of the seal that this node needs in `phase`.
     pub(crate) fn seal_health(&self, phase: &NodePhase) -> SealHealth {
         match phase {
             NodePhase::Starting | NodePhase::Uninitialized { .. } => self.hsm.health(),
             NodePhase::Joining { config, .. }
             | NodePhase::Sealed { config, .. }
             | NodePhase::Removed { config } => self.hsm.health_for(Some(config)),
-            NodePhase::Unsealed(running) => running.key_store.seal_health(),
+            NodePhase::Unsealed(unsealed) => unsealed.key_store.seal_health(),
         }
     }
 
-    /// Why the seal key of this unsealed node has failed its proof; `None`: it has not.
+    /// Why the seal key of this unsealed node has failed its proof; `None` if it has not.
     pub(crate) fn proof_failure(&self) -> Option<String> {
         self.unsealed()?.key_store.proof_failure()
     }
 
-    /// Sentences for `seal-status`: what keeps the node from serving, and how the HSM is.
+    /// The warnings for `sys/seal-status`: what keeps the node from serving, and the state of its seals.
     pub(crate) fn warnings(&self, phase: &NodePhase) -> Vec<String> {
         let mut warnings = Vec::new();
         match phase {
@@ -280,22 +282,28 @@ impl SharedNodeState {
             NodePhase::Removed { .. } => warnings.push(REMOVED_MESSAGE.to_owned()),
             NodePhase::Uninitialized { reason: None } | NodePhase::Unsealed(_) => {}
         }
-        if let NodePhase::Unsealed(running) = phase
-            && let Some(reason) = running.serving.unavailable_reason.load_full()
+
+        if let NodePhase::Unsealed(unsealed) = phase
+            && let Some(reason) = unsealed.serving.unavailable_reason.load_full()
         {
             warnings.push(reason.to_string());
         }
-        if let NodePhase::Unsealed(running) = phase
-            && let Some(core) = running.core()
+        if let NodePhase::Unsealed(unsealed) = phase
+            && let Some(core) = unsealed.core()
         {
             warnings.extend(core.storage().barrier().status().warning);
         }
-        if let NodePhase::Unsealed(running) = phase {
-            let bundle = running.key_store.bundle.load();
+        if let NodePhase::Unsealed(unsealed) = phase {
+            let bundle = unsealed.key_store.bundle.load();
             let unavailable_seals = self.hsm.unavailable_seals(&bundle.config).into_iter();
-            warnings.extend(unavailable_seals.map(|name| format!("the seal `{name}` is unavailable: new data is not wrapped with it, and keys cannot be \
-                rotated")));
+            warnings.extend(unavailable_seals.map(|name| {
+                format!(
+                    "the seal `{name}` is unavailable: new data is not wrapped with it, and keys \
+                     cannot be rotated"
+                )
+            }));
         }
+
         if self
             .seals
             .borrow()
@@ -306,12 +314,14 @@ impl SharedNodeState {
         }
         if let Some((provided, needed)) = self.restorer.unseal_keys.progress() {
             warnings.push(format!(
-                "a restore is waiting for the snapshot's unseal keys (`operator unseal`): {provided} of {needed} provided"
+                "a restore is waiting for the snapshot's unseal keys (`operator unseal`): \
+                 {provided} of {needed} provided"
             ));
         }
         if self.config.disable_sealwrap {
             warnings.push(
-                "disable_sealwrap is set: while this node is the leader, mounts write without seal wrap"
+                "disable_sealwrap is set: while this node is the leader, mounts write without \
+                 seal wrap"
                     .to_owned(),
             );
         }
@@ -321,6 +331,7 @@ impl SharedNodeState {
             Some(false) => warnings.push(MIGRATION_NEEDED_WARNING.to_owned()),
             Some(true) => warnings.push(MIGRATION_PENDING_WARNING.to_owned()),
         }
+
         if let Some(reason) = self.proof_failure() {
             warnings.push(format!(
                 "the seal key failed its proof, so seal-wrapped writes are refused: {reason}"
@@ -337,22 +348,21 @@ impl SharedNodeState {
     }
 }
 
-/// A node that has just started, and is about to serve, has requests wait so long after its start at most: a load balancer that
-/// has not noticed its absence sends it some. Whoever allows less time has given up by then.
+/// How long after startup requests may be held for a node that is about to serve. A load balancer that has not noticed the restart still sends requests. Clients with a shorter timeout have given up by then.
 const STARTUP_HOLD_TIMEOUT: Duration = Duration::from_secs(15);
-/// The same while something has gone wrong that may pass in a moment: an HSM that still counts the sessions of the process
-/// before, for one.
+/// Replaces [`STARTUP_HOLD_TIMEOUT`] during a failure that may be brief, such as an HSM that still counts the previous process's sessions.
 const DEGRADED_HOLD_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The same for a cluster that there is only a snapshot of.
-pub(crate) const SNAPSHOT_NEEDS_UNSEAL_KEYS: &str = "the snapshot is from a cluster with a Shamir seal: provide a threshold of that cluster's unseal \
-    keys to this node (`operator unseal`), and restore the snapshot again; nothing was restored";
+/// Why a snapshot of a cluster with a Shamir seal cannot be restored into an empty node yet.
+pub(crate) const SNAPSHOT_NEEDS_UNSEAL_KEYS: &str = "the snapshot is from a cluster with a Shamir \
+    seal: provide a threshold of that cluster's unseal keys to this node (`operator unseal`), and \
+    restore the snapshot again; nothing was restored";
 
-/// For who comes too late to make a cluster here.
+/// The error for a request to create a cluster on a node that is already in one.
 pub(crate) const ALREADY_IN_CLUSTER: &str =
     "the node has joined a cluster or has been initialized in the meantime";
 
-/// Has the lifecycle make a new cluster of a snapshot, on a node that is in none.
+/// Requests that the lifecycle task create a new cluster from a snapshot, on a node that is in no cluster.
 pub(crate) async fn create_cluster_from_snapshot(
     shared: &SharedNodeState,
     upload: BodyStream,
@@ -368,7 +378,7 @@ pub(crate) async fn create_cluster_from_snapshot(
             send_restore_request(shared, candidate, permit.id, options).await
         }
         ReceivedUpload::NeedsUnsealKeys(base) => {
-            // A verification makes the node ask for the unseal keys.
+            // A verify-only restore makes the node prompt for the unseal keys.
             let options = RestoreOptions {
                 verify_only: true,
                 ..options

@@ -10,18 +10,17 @@ use strongroom_raft::{NextLeader, Raft};
 
 use crate::{cluster::leave, shared::SharedNodeState, unsealed_node::UnsealedNode};
 
-/// Closing the stores takes longer only on a disk that hangs.
+/// Closing the stores takes longer than this only on a hung disk.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Requests are still taken this long after health has turned unhealthy: two checks of a load balancer that looks every
-/// half second, and some.
+/// How long requests are still accepted after the health check starts to fail: two checks of a load balancer that polls every half second, plus a margin.
 const LOAD_BALANCER_GRACE: Duration = Duration::from_millis(1500);
 /// Time a planned leadership transfer may take at shutdown.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// For `seal-status`.
+/// Shown in `sys/seal-status` after `operator seal`.
 pub(crate) const SEALED_BY_REQUEST: &str =
     "this node was sealed by request (`operator seal`); restart it to auto-unseal";
 
-/// Transfers leadership, has the node forget its keys, and waits until nothing is served by them.
+/// Transfers leadership, makes the node discard its keys, and waits until it no longer serves with them.
 pub(crate) async fn seal(shared: &SharedNodeState, unsealed: &UnsealedNode) {
     if has_other_voters(unsealed) {
         transfer_leadership(&unsealed.raft).await;
@@ -34,13 +33,13 @@ pub(crate) async fn seal(shared: &SharedNodeState, unsealed: &UnsealedNode) {
         }
         tokio::select! {
             () = changed => {}
-            // A node that stops has no keys either.
+            // A node that is stopping discards its keys too.
             () = shared.stop.cancelled() => return,
         }
     }
 }
 
-/// Ends Raft and closes its stores.
+/// Stops Raft and closes its stores.
 pub(crate) async fn shut_down_raft(unsealed: &UnsealedNode) {
     unsealed.serving.current.store(None);
     let closing = tokio::time::timeout(CLOSE_TIMEOUT, unsealed.raft.shutdown());
@@ -49,8 +48,7 @@ pub(crate) async fn shut_down_raft(unsealed: &UnsealedNode) {
     }
 }
 
-/// Leaves a cluster that goes on: health turns unhealthy, leadership is transferred, and requests are served until every
-/// load balancer has noticed. A node alone has nobody to leave to.
+/// Prepares the rest of the cluster for this node's shutdown: fails the health check, transfers leadership, and keeps serving until every load balancer has noticed. A node without other voters skips these steps.
 pub(crate) async fn prepare_shutdown(shared: &SharedNodeState) {
     let Some(unsealed) = shared.unsealed() else {
         return;
@@ -59,15 +57,17 @@ pub(crate) async fn prepare_shutdown(shared: &SharedNodeState) {
     if !has_other_voters(&unsealed) || unsealed.core().is_none() {
         return;
     }
+
     shared.shutting_down.store(true, Ordering::Relaxed);
     let grace_period = tokio::time::sleep(LOAD_BALANCER_GRACE);
     let was_leader = unsealed.raft.role().is_ready_leader;
     transfer_leadership(&unsealed.raft).await;
     grace_period.await;
     if !was_leader {
-        // It may have won an election that had begun before the signal.
+        // The node may have won an election that began before the signal.
         transfer_leadership(&unsealed.raft).await;
     }
+
     let storage = &shared.config.storage;
     if storage.leave_on_shutdown && !unsealed.raft.watch().borrow().is_ready_leader {
         leave::leave(&unsealed.raft, &storage.path).await;
@@ -81,7 +81,7 @@ fn has_other_voters(unsealed: &UnsealedNode) -> bool {
     members.any(|member| member.voter && member.raft_id != status.raft_id)
 }
 
-/// Stops Raft after the listeners have drained.
+/// Stops Raft and closes the HSM, after the listeners have drained.
 pub(crate) async fn close(shared: &SharedNodeState) {
     if let Some(unsealed) = shared.unsealed() {
         shut_down_raft(&unsealed).await;
@@ -94,7 +94,7 @@ pub(crate) async fn close(shared: &SharedNodeState) {
     }
 }
 
-/// Transfers leadership before the node leaves, so that nobody waits for an election.
+/// Transfers leadership before the node stops serving, so that no request waits for an election.
 async fn transfer_leadership(raft: &Raft) {
     if !raft.watch().borrow().is_ready_leader {
         return;

@@ -1,4 +1,4 @@
-//! An unsealed node: its handles, and the state of each feature. Features do not know this type.
+//! An unsealed node: its handles, and the state of each feature. Features do not depend on this type.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ use crate::{
     },
 };
 
-/// Everything that exists only while unsealed.
+/// The state that exists only while the node is unsealed.
 pub(crate) struct UnsealedNode {
     pub(crate) raft: Raft,
     pub(crate) cluster: Arc<NodeClusterHandle>,
@@ -63,9 +63,11 @@ impl UnsealedNode {
         restorer: &Arc<RestoreCoordinator>,
         readiness: Readiness,
     ) -> Self {
-        let (cluster, key_store) = (Arc::new(cluster), Arc::new(key_store));
+        let cluster = Arc::new(cluster);
+        let key_store = Arc::new(key_store);
         let serving = Arc::new(ServingHandle::new(cluster.raft.clone()));
         let log_hold = Arc::new(LogHold::default());
+
         let snapshots = Arc::new(Snapshots {
             host: Arc::clone(host),
             cluster: Arc::clone(&cluster),
@@ -83,6 +85,7 @@ impl UnsealedNode {
             flush: Flush::default(),
             health: ArcSwapOption::empty(),
         });
+
         let seal_token = CancellationToken::new();
         let restore_context = Arc::new(RestoreContext {
             cluster: Arc::clone(&cluster),
@@ -95,6 +98,7 @@ impl UnsealedNode {
                 seal_token: Some(seal_token.clone()),
             },
         });
+
         let reporter = Arc::new(KeyReporter {
             host: Arc::clone(host),
             cluster: Arc::clone(&cluster),
@@ -114,6 +118,7 @@ impl UnsealedNode {
             wakeup: Arc::default(),
             blocked_reason: ArcSwapOption::empty(),
         });
+
         let replication = Arc::new(Replication {
             host: Arc::clone(host),
             cluster: Arc::clone(&cluster),
@@ -125,6 +130,7 @@ impl UnsealedNode {
             log_hold,
             links: Links::default(),
         });
+
         Self {
             raft: cluster.raft.clone(),
             cluster,

@@ -1,15 +1,11 @@
-//! Certificates of the cluster port: one cluster CA, made at initialization and kept in the keyring; every node mints
-//! its own short chain from it at start, in memory only.
+//! Certificates of the cluster port. The cluster CA is generated at initialization and stored in the keyring. Each node issues its own certificate from it at startup, in memory only.
 //!
-//! In: the CAs in the decrypted keyring, the node's Raft id and the cluster id. Out: rustls configurations for mutual
-//! TLS 1.3, which go on with other CAs when the keyring has others ([`NodeTlsIdentity::reload_cas`]).
+//! In: the CAs in the decrypted keyring, the node's Raft ID and the cluster ID. Out: rustls configurations for mutual TLS 1.3, which follow changes to the keyring's CAs ([`NodeTlsIdentity::reload_cas`]).
 //!
 //! Invariants
 //! - No private key of the cluster port is ever on disk outside the keyring.
-//! - Node N's certificate names exactly `n<N>.<cluster id in hex>.strongroom`; peers verify that name, so a node of
-//!   another cluster, or with another id, is not spoken to.
-//! - Validity is unbounded on purpose: trust comes from holding the sealed CA and from membership, and an expiry would
-//!   be an outage waiting for its day. A certificate lives as long as the process that minted it.
+//! - Node N's certificate names exactly `n<N>.<cluster id in hex>.strongroom`. Peers verify that name, so they reject a node of another cluster or with another ID.
+//! - Certificates deliberately do not expire: trust comes from holding the sealed CA and from membership, and an expiry would eventually cause an outage. A certificate lives as long as the process that issued it.
 
 use std::{fmt, sync::Arc};
 
@@ -37,7 +33,7 @@ use sha2::{Digest as _, Sha256};
 use strongroom_seal::keyring::Keyring;
 use zeroize::Zeroizing;
 
-/// A freshly made cluster CA.
+/// A newly generated cluster CA.
 pub(crate) struct ClusterCa {
     /// Self-signed certificate, DER.
     pub(crate) certificate: Vec<u8>,
@@ -45,7 +41,7 @@ pub(crate) struct ClusterCa {
     pub(crate) key: Zeroizing<Vec<u8>>,
 }
 
-/// Why certificates could not be made or used.
+/// Why certificates could not be generated or used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterTlsError {
     #[error("generating a cluster certificate failed")]
@@ -58,31 +54,31 @@ pub(crate) enum ClusterTlsError {
 
 /// Server and client side of the cluster port.
 pub(crate) struct ClusterTls {
-    /// For incoming connections; asks for and verifies the peer's certificate.
+    /// For incoming connections; requires and verifies the peer's certificate.
     pub(crate) server: Arc<ServerConfig>,
     /// For outgoing connections; the caller sets the ALPN name.
     pub(crate) client: Arc<ClientConfig>,
-    /// What both show and trust.
+    /// The certificate and the trusted CAs that both configurations use.
     pub(crate) identity: Arc<NodeTlsIdentity>,
 }
 
-/// What a node shows to others, and by what it knows them, in every handshake from now on.
+/// A node's certificate and trusted CAs. A replacement applies to all later handshakes.
 pub(crate) struct NodeTlsIdentity {
     name: String,
     current: ArcSwap<ClusterTlsMaterial>,
 }
 
 struct ClusterTlsMaterial {
-    /// Digest of all CAs, the one in use first.
+    /// Digest of all trusted CAs, the signing CA first.
     ca_digest: String,
-    /// Whether there is more than one.
+    /// Whether more than one CA is trusted.
     is_rotating: bool,
     certified_key: Arc<CertifiedKey>,
     client_verifier: Arc<dyn ClientCertVerifier>,
     server_verifier: Arc<WebPkiServerVerifier>,
 }
 
-/// Makes the CA of a new cluster (ECDSA P-256).
+/// Generates the CA of a new cluster (ECDSA P-256).
 pub(crate) fn generate_ca(cluster_id: &[u8; 16]) -> Result<ClusterCa, ClusterTlsError> {
     generate_named_ca(&format!("strongroom cluster {}", hex::encode(cluster_id)))
 }
@@ -100,7 +96,7 @@ pub(crate) fn generate_named_ca(name: &str) -> Result<ClusterCa, ClusterTlsError
     })
 }
 
-/// Mints this node's certificate and builds both TLS configurations, offering and accepting `alpn`.
+/// Issues this node's certificate and builds both TLS configurations. The server accepts the protocols in `alpn`.
 pub(crate) fn node_tls(
     keyring: &Keyring,
     cluster_id: &[u8; 16],
@@ -112,15 +108,18 @@ pub(crate) fn node_tls(
         current: ArcSwap::from_pointee(ClusterTlsMaterial::new(keyring, &name)?),
         name,
     });
+
     let mut server = ServerConfig::builder_with_protocol_versions(&[&TLS13])
         .with_client_cert_verifier(Arc::clone(&identity) as Arc<dyn ClientCertVerifier>)
         .with_cert_resolver(Arc::clone(&identity) as Arc<dyn ResolvesServerCert>);
     server.alpn_protocols = alpn.iter().map(|a| a.as_bytes().to_vec()).collect();
-    // Not as dangerous as its name: `identity` has rustls' own verifier do it.
+
+    // `dangerous` is only needed to install the verifier: `identity` delegates to rustls' own.
     let client = ClientConfig::builder_with_protocol_versions(&[&TLS13])
         .dangerous()
         .with_custom_certificate_verifier(Arc::clone(&identity) as Arc<dyn ServerCertVerifier>)
         .with_client_cert_resolver(Arc::clone(&identity) as Arc<dyn ResolvesClientCert>);
+
     Ok(ClusterTls {
         server: Arc::new(server),
         client: Arc::new(client),
@@ -130,7 +129,8 @@ pub(crate) fn node_tls(
 
 impl ClusterTlsMaterial {
     fn new(keyring: &Keyring, name: &str) -> Result<Self, ClusterTlsError> {
-        let (mut roots, mut digest) = (RootCertStore::empty(), Sha256::new());
+        let mut roots = RootCertStore::empty();
+        let mut digest = Sha256::new();
         let trusted = keyring.trusted_cas();
         for ca in &trusted {
             digest.update(Sha256::digest(ca));
@@ -148,7 +148,7 @@ impl ClusterTlsMaterial {
     }
 }
 
-/// A certificate for `name` and its key.
+/// Generates a key, and issues a certificate for `name` with it.
 fn generate_node_certificate(
     keyring: &Keyring,
     name: &str,
@@ -165,18 +165,19 @@ fn generate_node_certificate(
     Ok(CertifiedKey::new(chain, key.map_err(ClusterTlsError::Ca)?))
 }
 
-/// Issues a certificate for the DNS name `name`. `ca`: its certificate and its key, DER.
+/// Issues a certificate for the DNS name `name`. `ca` is the CA's certificate and its PKCS#8 key, both DER.
 pub(crate) fn issue_certificate(
     ca: (&[u8], &[u8]),
     name: &str,
     purposes: Vec<ExtendedKeyUsagePurpose>,
     subject: &impl PublicKeyData,
 ) -> Result<CertificateDer<'static>, ClusterTlsError> {
+    let (ca_certificate, ca_key) = ca;
     let ca_pair = KeyPair::from_pkcs8_der_and_sign_algo(
-        &PrivatePkcs8KeyDer::from(ca.1),
+        &PrivatePkcs8KeyDer::from(ca_key),
         &rcgen::PKCS_ECDSA_P256_SHA256,
     )?;
-    let issuer = Issuer::from_ca_cert_der(&CertificateDer::from(ca.0), ca_pair)?;
+    let issuer = Issuer::from_ca_cert_der(&CertificateDer::from(ca_certificate), ca_pair)?;
     let mut params = base_params(name);
     params.subject_alt_names = vec![SanType::DnsName(name.to_owned().try_into()?)];
     params.extended_key_usages = purposes;
@@ -184,7 +185,7 @@ pub(crate) fn issue_certificate(
 }
 
 impl NodeTlsIdentity {
-    /// Goes on with the CAs of `keyring`, if they are others. Connections that are open stay so.
+    /// Switches to the CAs of `keyring` if they have changed. Open connections are not affected.
     pub(crate) fn reload_cas(&self, keyring: &Keyring) -> Result<(), ClusterTlsError> {
         let material = ClusterTlsMaterial::new(keyring, &self.name)?;
         if material.ca_digest != self.current.load().ca_digest {
@@ -194,7 +195,7 @@ impl NodeTlsIdentity {
         Ok(())
     }
 
-    /// What tells one set of CAs from another, and whether it is on its way to the next.
+    /// Returns the digest of the trusted CAs, and whether a CA rotation is in progress.
     pub(crate) fn ca_state(&self) -> (String, bool) {
         let current = self.current.load();
         (current.ca_digest.clone(), current.is_rotating)
@@ -227,7 +228,7 @@ impl ResolvesClientCert for NodeTlsIdentity {
 
 impl ClientCertVerifier for NodeTlsIdentity {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // Nodes have one certificate each.
+        // A node has only one certificate, so it needs no hint to choose.
         &[]
     }
 
@@ -326,7 +327,7 @@ impl ServerCertVerifier for NodeTlsIdentity {
     }
 }
 
-/// The one DNS name in node `raft_id`'s certificate.
+/// The only DNS name in the certificate of node `raft_id`.
 pub(crate) fn node_dns_name(cluster_id: &[u8; 16], raft_id: u64) -> String {
     format!("n{raft_id}.{}.strongroom", hex::encode(cluster_id))
 }
@@ -359,7 +360,8 @@ mod tests {
         let mut client = rustls::ClientConnection::new(client, name).unwrap();
         let mut server = rustls::ServerConnection::new(Arc::clone(&server.server)).unwrap();
         while client.is_handshaking() || server.is_handshaking() {
-            let (mut there, mut back) = (Vec::new(), Vec::new());
+            let mut there = Vec::new();
+            let mut back = Vec::new();
             client.write_tls(&mut there).unwrap();
             server.read_tls(&mut there.as_slice()).unwrap();
             if server.process_new_packets().is_err() {

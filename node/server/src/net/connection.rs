@@ -36,11 +36,11 @@ use super::{
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// What the connections of one listener share.
+/// State shared by the connections of one listener.
 pub(super) struct ListenerContext {
     pub(super) service: Service,
     pub(super) timeouts: HttpTimeouts,
-    /// Every connection holds a receiver, on which it learns of the shutdown.
+    /// Every connection holds a receiver, which signals the shutdown.
     pub(super) connections: watch::Sender<()>,
     /// Returns the number of connections above which idle ones are closed early.
     pub(super) crowding_threshold: fn() -> usize,
@@ -52,7 +52,13 @@ pub(super) struct AcceptedConnection {
     pub(super) shutdown: watch::Receiver<()>,
 }
 
-/// Why a request or its response is cut short.
+/// State shared by the requests of one connection.
+struct ConnectionContext {
+    listener: Arc<ListenerContext>,
+    client: ApiConnection,
+}
+
+/// Why a request or its response is aborted.
 #[derive(Debug, thiserror::Error)]
 enum RequestAbortedError {
     #[error(transparent)]
@@ -75,30 +81,38 @@ pub(super) async fn serve<S>(
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    // `ConnectionActivity` and `RequestMonitor` take over both.
+    // `ConnectionActivity` enforces the header timeout, and `RequestMonitor` handles a half-closed connection.
     builder.http1().header_read_timeout(None).half_close(true);
     builder
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(Some(Duration::from_secs(60)))
         .max_concurrent_streams(256);
+
     let activity = ConnectionActivity::new(protocol, http.timeouts);
     let stream = ClientStream::new(stream, Arc::clone(&activity));
     let mut shutdown = accepted.shutdown;
-    let connection_context = Arc::new((Arc::clone(&http), accepted.client));
-    let (monitored_stream, request_activity) = (stream.clone(), Arc::clone(&activity));
+    let connection_context = Arc::new(ConnectionContext {
+        listener: Arc::clone(&http),
+        client: accepted.client,
+    });
+    let monitored_stream = stream.clone();
+    let request_activity = Arc::clone(&activity);
     let service = service_fn(move |request: Request<Incoming>| {
-        let timeouts = connection_context.0.timeouts;
-        // These have limits of their own, and take long.
+        let timeouts = connection_context.listener.timeouts;
+        // Snapshot transfers and log monitors are long-running and have their own limits.
         let path = request.uri().path();
         let is_streamed = path.contains("/sys/storage/raft/snapshot") || is_log_monitor_path(path);
         let timer = |timeout: Option<Duration>| {
-            let timeout = timeout.filter(|_| !is_streamed);
+            if is_streamed {
+                return None;
+            }
             timeout.map(|timeout| Box::pin(sleep(timeout)))
         };
+
         let monitor = RequestMonitor {
             _in_flight: request_activity.begin_request(),
-            // HTTP/2 cancels a request explicitly.
+            // An HTTP/2 client cancels a request explicitly, so its stream needs no monitoring.
             stream: (protocol == HttpProtocol::Http1).then(|| monitored_stream.clone()),
             survives_eof: survives_eof(&request),
             write_timer: timer(timeouts.write),
@@ -107,6 +121,7 @@ pub(super) async fn serve<S>(
         let request = request.map(|body| TimedRequestBody { body, timer });
         respond(Arc::clone(&connection_context), request, monitor)
     });
+
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     let mut connection = pin!(connection.into_owned());
     let is_crowded = || http.connections.receiver_count() > (http.crowding_threshold)();
@@ -128,6 +143,8 @@ pub(super) async fn serve<S>(
             }
             _ = shutdown.changed(), if !is_closing => {}
         }
+
+        // The connection is idle or the listener is stopping: close it gracefully.
         is_closing = true;
         activity.on_closing();
         connection.as_mut().graceful_shutdown();
@@ -135,18 +152,17 @@ pub(super) async fn serve<S>(
 }
 
 async fn respond<S: AsyncRead + Unpin>(
-    connection_context: Arc<(Arc<ListenerContext>, ApiConnection)>,
+    connection_context: Arc<ConnectionContext>,
     request: Request<TimedRequestBody>,
     mut monitor: RequestMonitor<S>,
 ) -> Result<Response<MonitoredResponseBody<S>>, RequestAbortedError> {
-    let (http, client) = &*connection_context;
+    let ConnectionContext { listener, client } = &*connection_context;
     let response = tokio::select! {
         biased;
         aborted = poll_fn(|context| monitor.poll_aborted(context)) => return Err(aborted),
-        response = http.service.handle(request, client) => response,
+        response = listener.service.handle(request, client) => response,
     };
-    // Requests become ready in groups, after a read index or a commit. All of a group are answered before any is sent: each
-    // stage finds its code in the processor's caches, and a peer on this machine is woken less often.
+    // Requests become ready in groups, after a read index or a commit. Yielding lets the whole group build its responses before any is sent: each stage finds its code in the CPU caches, and a peer on this machine is woken less often.
     tokio::task::yield_now().await;
     Ok(response.map(|body| MonitoredResponseBody { body, monitor }))
 }
@@ -155,8 +171,7 @@ fn is_log_monitor_path(path: &str) -> bool {
     path.trim_end_matches('/').ends_with("/sys/monitor")
 }
 
-/// Whether the request goes on after its client has stopped sending. TCP does not tell that from a client that has given up, whose write
-/// must not overwrite a later one. A monitor has no end, and holds one of a few slots.
+/// Whether the request continues after its client has stopped sending. TCP cannot distinguish a half-close from a client that has given up, whose write must not overwrite a later one. A log monitor never ends by itself, and holds one of only a few slots.
 fn survives_eof<B>(request: &Request<B>) -> bool {
     let is_read = matches!(
         request.method().as_str(),
@@ -165,10 +180,10 @@ fn survives_eof<B>(request: &Request<B>) -> bool {
     is_read && !is_log_monitor_path(request.uri().path())
 }
 
-/// Accompanies a request to the end of its response.
+/// Tracks a request until its response ends, and detects a disconnect or the write timeout.
 struct RequestMonitor<S> {
     _in_flight: ActiveRequestGuard,
-    /// `None` once there is nothing more to learn from it.
+    /// `None` for HTTP/2, and after an EOF that the request survives.
     stream: Option<ClientStream<S>>,
     survives_eof: bool,
     write_timer: Option<Pin<Box<Sleep>>>,
@@ -194,7 +209,7 @@ fn poll_timer(timer: &mut Option<Pin<Box<Sleep>>>, context: &mut Context<'_>) ->
     }
 }
 
-/// Fails if it has not arrived by `http_read_timeout`.
+/// A request body that fails if it has not arrived within `http_read_timeout`.
 struct TimedRequestBody {
     body: Incoming,
     timer: Option<Pin<Box<Sleep>>>,
@@ -226,7 +241,7 @@ impl Body for TimedRequestBody {
     }
 }
 
-/// Keeps its request in flight, and fails if that is aborted while the next part is awaited.
+/// A response body that keeps its request in flight, and fails if the request is aborted while the next frame is pending.
 struct MonitoredResponseBody<S> {
     body: HttpResponseBody,
     monitor: RequestMonitor<S>,

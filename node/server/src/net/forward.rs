@@ -1,12 +1,10 @@
-//! Requests between nodes: a follower sends whole requests to the leader over the cluster port, HTTP/2 over mutual
-//! TLS 1.3, ALPN `strongroom-forward/1`.
+//! Request forwarding: a follower sends whole requests to the leader over the cluster port, as HTTP/2 over mutual TLS 1.3 with ALPN `strongroom-forward/1`.
 //!
 //! Invariants
-//! - A request that was not sent is told apart from one whose answer was lost.
-//! - Requests arriving here are never forwarded again (see `forwarded_router`).
-//! - Answers and waiting are bounded.
-//! - No request waits for a former leader once another node leads: not at all for a connection to it, and for an answer in
-//!   flight no longer than [`FORMER_LEADER_GRACE`].
+//! - A request that was not sent is distinguished from one whose response was lost.
+//! - A forwarded request is never forwarded again (see `Service::follower_api`).
+//! - Response sizes and waiting times are bounded.
+//! - Once another node leads, no request waits for a connection to the former leader, and a request in flight waits at most [`FORMER_LEADER_GRACE`] for its response.
 
 use std::{
     collections::HashMap,
@@ -34,28 +32,28 @@ use strongroom_core::ports::{BodyStream, ForwardError};
 use strongroom_raft::{PeerStream, Raft, RaftRole};
 use tokio::sync::watch;
 
-/// ALPN name of forwarded requests; the number is the version of what is spoken inside.
+/// ALPN name of forwarded requests; the number is the protocol version.
 pub(crate) const ALPN: &str = "strongroom-forward/1";
 
-/// Connections to one leader: HTTP/2 multiplexes, more than one spreads the encryption over cores.
+/// HTTP/2 multiplexes requests, but several connections spread the encryption over cores.
 const CONNECTIONS_PER_LEADER: usize = 2;
-/// A forwarded answer larger than this is an error; no API answer comes near.
+/// A larger response is an error; no API response comes close.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Longest a request waits that has not been sent: for a leader, and for a connection to it.
+/// The longest an unsent request waits for a leader and for a connection to it.
 const SEND_TIMEOUT: Duration = Duration::from_secs(15);
-/// A leader that has handed over, and one that was deposed, still answers what it had been asked. One that has vanished does not.
+/// How long to wait for a former leader's response. A leader that transferred leadership or was deposed still responds to the requests it has received; one that has vanished does not.
 const FORMER_LEADER_GRACE: Duration = Duration::from_millis(500);
 
-/// Longest wait for the answer to a request with a body of any length; one that stands still is cut off long before.
+/// The longest wait for the response to a streamed request. A stalled stream is cut off much earlier.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 type RequestSender = SendRequest<Full<Bytes>>;
 
-/// A connection, from its first packet on.
+/// A connection that is established or still connecting.
 type SharedConnection = Shared<BoxFuture<'static, Result<RequestSender, String>>>;
 
-/// Sends requests to whoever leads.
+/// Sends requests to the current leader.
 pub(crate) struct Forwarder {
     raft: Raft,
     local_raft_id: u64,
@@ -75,7 +73,7 @@ impl Forwarder {
         }
     }
 
-    /// Sends `request` to the leader, waiting for one for [`SEND_TIMEOUT`], and for its answer until `deadline`.
+    /// Sends `request` to the leader. Waits up to [`SEND_TIMEOUT`] for a leader, and until `deadline` for the response.
     pub(crate) async fn forward(
         &self,
         request: http::Request<Bytes>,
@@ -115,8 +113,7 @@ impl Forwarder {
         }
     }
 
-    /// As [`Forwarder::forward`], for a body of any length: it goes over a connection of its own, so that it does not
-    /// hold up others, and is sent once. `until` bounds everything before that.
+    /// Like [`Forwarder::forward`], for a body of any length. The request uses its own connection, so that it does not delay others, and is sent only once. `send_deadline` bounds everything before it is sent.
     pub(crate) async fn forward_stream(
         &self,
         request: http::Request<BodyStream>,
@@ -124,6 +121,7 @@ impl Forwarder {
     ) -> Result<http::Response<Bytes>, ForwardError> {
         let (head, body) = request.into_parts();
         let head = to_http2_head(head)?;
+
         let mut sender = loop {
             let leader = self.wait_for_leader(send_deadline).await?;
             match connect_to_leader(&self.raft, leader).await {
@@ -134,6 +132,7 @@ impl Forwarder {
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         };
+
         let exchange = async {
             let request = http::Request::from_parts(head, body);
             let response = sender.send_request(request).await;
@@ -146,6 +145,7 @@ impl Forwarder {
                 .map_err(|error| ForwardError::Unknown(format_chain(error.as_ref())))?;
             Ok(http::Response::from_parts(head, body.to_bytes()))
         };
+
         tokio::time::timeout(STREAM_TIMEOUT, exchange)
             .await
             .unwrap_or_else(|_elapsed| {
@@ -153,7 +153,7 @@ impl Forwarder {
             })
     }
 
-    /// Sends `request` to the member with this Raft id, and to no other.
+    /// Sends `request` to the member with this Raft ID, whether or not it leads.
     pub(crate) async fn send_to_member(
         &self,
         member: u64,
@@ -162,14 +162,16 @@ impl Forwarder {
     ) -> Result<http::Response<Bytes>, ForwardError> {
         let (head, body) = request.into_parts();
         let request = http::Request::from_parts(to_http2_head(head)?, Full::new(body));
+
         let raft = self.raft.clone();
-        // Beside the connections to it as the leader, which end with its leadership.
+        // Uses a slot after those of the leader connections, which close when the member loses leadership.
         let connecting = self
             .pool
             .get_or_connect((member, CONNECTIONS_PER_LEADER), async move {
                 let stream = raft.dial_member(member, ALPN).await;
                 http2_handshake(stream.map_err(|error| format_chain(&error))?).await
             });
+
         let exchange = async {
             let mut sender = connecting.await.map_err(ForwardError::NotSent)?;
             let response = sender.send_request(request).await;
@@ -179,6 +181,7 @@ impl Forwarder {
             let body = body.map_err(|error| ForwardError::Unknown(format_chain(error.as_ref())))?;
             Ok(http::Response::from_parts(head, body.to_bytes()))
         };
+
         tokio::time::timeout_at(deadline.into(), exchange)
             .await
             .unwrap_or_else(|_elapsed| {
@@ -200,6 +203,7 @@ impl Forwarder {
                 }
                 Some(_) | None => {}
             }
+
             let remaining = deadline.saturating_duration_since(Instant::now());
             if remaining.is_zero() {
                 return Err(ForwardError::NoLeader);
@@ -208,7 +212,7 @@ impl Forwarder {
                 has_waited = true;
                 self.metrics.held.increment(1);
             }
-            // A time-out only means: look again.
+            // A timeout only triggers the next check.
             let _ = tokio::time::timeout(remaining.min(RETRY_DELAY), changes.changed()).await;
         }
     }
@@ -224,7 +228,7 @@ impl Forwarder {
             leader,
             self.next_slot.fetch_add(1, Ordering::Relaxed) % CONNECTIONS_PER_LEADER,
         );
-        // A leader that cannot be reached must not take the time in which the caller still learns that nothing was sent.
+        // Connecting has its own deadline, so that with an unreachable leader the caller still learns in time that nothing was sent.
         let raft = self.raft.clone();
         let connecting = self
             .pool
@@ -238,6 +242,7 @@ impl Forwarder {
                 return Err(ForwardAttemptError::NotSent(Box::new(request), reason));
             }
         };
+
         let exchange = async {
             let response = match sender.try_send_request(request).await {
                 Ok(response) => response,
@@ -259,11 +264,13 @@ impl Forwarder {
                 })?;
             Ok(http::Response::from_parts(head, body.to_bytes()))
         };
+
         tokio::select! {
-            // A connection that broke says so itself and is replaced by the next request.
+            // A broken connection fails the exchange, and the next request replaces it.
             exchange = exchange => exchange,
             () = wait_for_successor(self.raft.watch(), leader) => {
-                Err(ForwardAttemptError::OutcomeUnknown("leadership changed, and the previous leader does not respond".to_owned()))
+                let reason = "leadership changed, and the previous leader does not respond";
+                Err(ForwardAttemptError::OutcomeUnknown(reason.to_owned()))
             }
             () = tokio::time::sleep_until(deadline.into()) => {
                 Err(ForwardAttemptError::OutcomeUnknown("the request timed out".to_owned()))
@@ -272,13 +279,12 @@ impl Forwarder {
     }
 }
 
-/// The connections to leaders, by Raft id and number.
+/// The connections to other members, by Raft ID and slot number.
 #[derive(Default)]
 struct ForwardConnectionPool(Mutex<HashMap<(u64, usize), SharedConnection>>);
 
 impl ForwardConnectionPool {
-    /// The connection in `slot`. If there is none, one attempt is made for all who ask, by `connect`: after a fail-over a
-    /// thousand waiting requests need one connection, and if it fails, they all learn it then.
+    /// Returns the connection in `slot`. If there is none, all callers share one `connect` attempt: after a failover, a thousand waiting requests need only one connection, and all learn at once if it fails.
     fn get_or_connect(
         &self,
         slot: (u64, usize),
@@ -303,13 +309,13 @@ impl ForwardConnectionPool {
 async fn wait_for_successor(mut role: watch::Receiver<RaftRole>, leader: u64) {
     let has_other_leader = |role: &RaftRole| role.leader.is_some_and(|id| id != leader);
     if role.wait_for(has_other_leader).await.is_err() {
-        // This node stops, and nobody leads any more as far as it will know.
+        // This node is stopping, so it will never see another leader.
         std::future::pending().await
     }
     tokio::time::sleep(FORMER_LEADER_GRACE).await;
 }
 
-/// Connects to `leader`, for as long as it leads.
+/// Connects to `leader`. The connection lasts only while that node leads.
 async fn connect_to_leader<B>(raft: &Raft, leader: u64) -> Result<SendRequest<B>, String>
 where
     B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>>
@@ -324,7 +330,7 @@ where
     http2_handshake(stream).await
 }
 
-/// HTTP/2 over a connection between nodes.
+/// Starts HTTP/2 on a connection between nodes.
 async fn http2_handshake<B>(stream: PeerStream) -> Result<SendRequest<B>, String>
 where
     B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>>
@@ -350,18 +356,18 @@ where
     Ok(sender)
 }
 
-/// What is counted of forwarded requests.
+/// Metrics of forwarded requests.
 struct ForwardMetrics {
     duration: Histogram,
     completed: Counter,
     not_sent: Counter,
     unknown: Counter,
-    /// Waited because there was no leader.
+    /// Requests that waited because there was no leader.
     held: Counter,
     in_flight: Gauge,
 }
 
-/// One request in flight; counted out when dropped, however that comes.
+/// Counts one request as in flight until it is dropped, including by cancellation.
 struct InFlightGaugeGuard<'a>(&'a Gauge);
 
 impl Drop for InFlightGaugeGuard<'_> {
@@ -388,6 +394,7 @@ impl ForwardMetrics {
             "strongroom.forwards_in_flight",
             "Forwarded requests in flight"
         );
+
         let outcome = |name: &'static str| counter!("strongroom.forwards_total", "outcome" => name);
         Self {
             duration: histogram!("strongroom.forward_seconds"),
@@ -425,7 +432,7 @@ enum ForwardAttemptError {
     OutcomeUnknown(String),
 }
 
-/// Makes the request fit for HTTP/2: absolute URI, no connection headers.
+/// Adapts a request head to HTTP/2: an absolute URI, and no connection-specific headers.
 fn to_http2_head(mut head: http::request::Parts) -> Result<http::request::Parts, ForwardError> {
     let path = head
         .uri
@@ -459,13 +466,12 @@ mod tests {
 
     #[tokio::test]
     async fn all_who_wait_share_one_attempt_to_connect_and_learn_of_its_failure_together() {
-        let (pool, attempts) = (
-            ForwardConnectionPool::default(),
-            Arc::new(AtomicU32::new(0)),
-        );
+        let pool = ForwardConnectionPool::default();
+        let attempts = Arc::new(AtomicU32::new(0));
         let (fail, _) = watch::channel(false);
         let connection = || {
-            let (attempts, mut fail) = (Arc::clone(&attempts), fail.subscribe());
+            let attempts = Arc::clone(&attempts);
+            let mut fail = fail.subscribe();
             pool.get_or_connect((1, 0), async move {
                 attempts.fetch_add(1, Ordering::Relaxed);
                 let failed = fail.wait_for(|fail| *fail).await;

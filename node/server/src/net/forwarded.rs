@@ -10,20 +10,22 @@ use tokio::sync::mpsc;
 
 use super::member_call;
 
-/// Serves forwarded requests as they come in from peers, until the sending side is dropped.
+/// Serves the forwarded requests of peers until the sender of `streams` is dropped.
 pub(crate) async fn serve(
     mut streams: mpsc::Receiver<IncomingStream>,
     service: Service,
     call_handler: member_call::MemberCallHandler,
 ) {
     while let Some(incoming) = streams.recv().await {
-        let (service, call_handler) = (service.clone(), Arc::clone(&call_handler));
+        let service = service.clone();
+        let call_handler = Arc::clone(&call_handler);
         tokio::spawn(async move {
             let from = incoming.from;
-            // The other node says with every request where it came from.
+            // The forwarding node sends the client's address with every request.
             let connection = ApiConnection::new(Ipv4Addr::UNSPECIFIED.into(), None);
             let service = service_fn(move |request| {
-                let (service, connection) = (service.clone(), connection.clone());
+                let service = service.clone();
+                let connection = connection.clone();
                 let call =
                     member_call::call_name(&request).map(|name| (name, Arc::clone(&call_handler)));
                 async move {
@@ -35,11 +37,12 @@ pub(crate) async fn serve(
                     })
                 }
             });
+
             let serving = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
                 .timer(TokioTimer::new())
                 .keep_alive_interval(Some(Duration::from_secs(5)))
                 .max_concurrent_streams(1024)
-                // The certificates of clients travel in a header.
+                // Client certificates are forwarded in a header.
                 .max_header_list_size(128 << 10)
                 .initial_stream_window_size(1 << 20)
                 .initial_connection_window_size(16 << 20)

@@ -1,9 +1,9 @@
-//! The client port: accepts connections, speaks TLS, hands requests to a router, and drains at shutdown.
+//! The client port: accepts connections, terminates TLS, passes requests to the API, and drains at shutdown.
 //!
 //! Invariants
-//! - Connections are bounded. Past [`MAX_CONNECTIONS`] the client that has most of those on which no valid token was shown loses one.
-//! - A peer that stalls in the handshake or in the request head is cut off.
-//! - Certificates are read again on demand; a pair that does not load leaves the old one in use.
+//! - Connections are bounded. Beyond [`MAX_CONNECTIONS`], the client with the most unauthenticated connections (those that have sent no valid token) loses one.
+//! - A peer that stalls in the handshake or in the request head is disconnected.
+//! - Certificates are reloaded on demand; if the new pair fails to load, the old one stays in use.
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -36,7 +36,7 @@ use super::{
     proxy,
 };
 
-/// Open connections per listener. See [`FairSlotPool`] for who gets them.
+/// Open connections per listener. [`FairSlotPool`] divides them among clients.
 const MAX_CONNECTIONS: usize = 8192;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -53,13 +53,13 @@ pub(crate) struct ReloadableCert {
 }
 
 impl ReloadableCert {
-    /// Reads the pair named by `settings`.
+    /// Loads the certificate and key that `settings` names.
     pub(crate) fn load(settings: ListenerTls) -> Result<Arc<Self>, ListenTlsError> {
         let current = ArcSwap::from_pointee(read_certified_key(&settings)?);
         Ok(Arc::new(Self { settings, current }))
     }
 
-    /// Reads the pair again; new connections get it.
+    /// Reloads the certificate and key; only new connections use them.
     pub(crate) fn reload(&self) -> Result<(), ListenTlsError> {
         self.current
             .store(Arc::new(read_certified_key(&self.settings)?));
@@ -108,7 +108,7 @@ fn read_certified_key(settings: &ListenerTls) -> Result<CertifiedKey, ListenTlsE
 pub(crate) trait ClientListener: Send + Sync {
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
 
-    /// The next connection, and the address of its other end.
+    /// Accepts the next connection, and returns it with the peer's address.
     fn next_client(&self) -> impl Future<Output = io::Result<(Self::Stream, IpAddr)>> + Send;
 }
 
@@ -132,7 +132,7 @@ impl ClientListener for TcpListener {
     }
 }
 
-/// Serves `service` on `listener` until `stop`, then closes idle connections and lets open requests end (the caller bounds the wait).
+/// Serves `service` on `listener` until `stop` is cancelled, then closes idle connections and lets requests in flight finish. The caller bounds that wait.
 pub(crate) async fn serve(
     listener: impl ClientListener,
     timeouts: HttpTimeouts,
@@ -150,6 +150,7 @@ pub(crate) async fn serve(
         connections: watch::Sender::new(()),
         crowding_threshold,
     });
+
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => break,
@@ -158,14 +159,19 @@ pub(crate) async fn serve(
         let Some((stream, peer_ip)) = accepted else {
             continue;
         };
+
         let shutdown = http.connections.subscribe();
-        let (acceptor, http, stop) = (acceptor.clone(), Arc::clone(&http), stop.clone());
-        let (slots, proxies) = (slots.clone(), Arc::clone(&proxies));
+        let acceptor = acceptor.clone();
+        let http = Arc::clone(&http);
+        let stop = stop.clone();
+        let slots = slots.clone();
+        let proxies = Arc::clone(&proxies);
         tokio::spawn(async move {
             let Some((stream, client)) = admit_connection(stream, peer_ip, &proxies, &slots).await
             else {
                 return;
             };
+
             let mut accepted = AcceptedConnection {
                 client: client.clone(),
                 shutdown,
@@ -184,25 +190,27 @@ pub(crate) async fn serve(
                     None => {}
                 }
             });
+
             if client.run_until_evicted(serving).await.is_err() {
                 tracing::debug!("closed an unauthenticated connection to admit a new one");
             }
         });
     }
+
+    // Stop accepting, signal every connection, and wait until all have closed.
     drop(listener);
     http.connections.send_replace(());
     http.connections.closed().await;
 }
 
-/// Half of the connections that a listener can have. A connection that has shown a valid token is never evicted, so beyond this number
-/// idle ones must not keep their slots and descriptors for `http_idle_timeout`.
+/// Half of the connections that a listener can have. An authenticated connection is never evicted, so beyond this number idle ones must not keep their slots and descriptors for `http_idle_timeout`.
 fn crowding_threshold() -> usize {
     let descriptors = getrlimit(Resource::Nofile).current;
     let descriptors = descriptors.and_then(|limit| usize::try_from(limit).ok());
     MAX_CONNECTIONS.min(descriptors.unwrap_or(usize::MAX)) / 2
 }
 
-/// Serves the version of HTTP that the client begins with.
+/// Detects the HTTP version from the client's first bytes, and serves the connection.
 async fn serve_http<S>(
     stream: S,
     accepted: AcceptedConnection,
@@ -222,7 +230,7 @@ async fn serve_http<S>(
     Box::pin(connection::serve(stream, protocol, accepted, http)).await;
 }
 
-/// Who connects, and a place for it; `None`: it is closed.
+/// Determines the client's address and acquires a slot for it. Returns `None` if the connection must be closed.
 async fn admit_connection<S: AsyncRead + Unpin>(
     stream: S,
     peer_ip: IpAddr,
@@ -230,8 +238,8 @@ async fn admit_connection<S: AsyncRead + Unpin>(
     slots: &FairSlotPool,
 ) -> Option<(PrefixedStream<S>, ApiConnection)> {
     let slot = slots.acquire(peer_ip)?;
-    let resolved = proxy::read_client_address(stream, peer_ip, proxies.as_ref());
-    let resolved = slot.run_until_evicted(tokio::time::timeout(HANDSHAKE_TIMEOUT, resolved));
+    let read_address = proxy::read_client_address(stream, peer_ip, proxies.as_ref());
+    let resolved = slot.run_until_evicted(tokio::time::timeout(HANDSHAKE_TIMEOUT, read_address));
     let (client, stream) = match resolved.await {
         Ok(Ok(Ok(resolved))) => resolved,
         Ok(Ok(Err(error))) => {
@@ -240,10 +248,11 @@ async fn admit_connection<S: AsyncRead + Unpin>(
         }
         Ok(Err(_)) | Err(_) => return None,
     };
+
     let slot = if client == peer_ip {
         slot
     } else {
-        // It was the load balancer's until now.
+        // The slot was charged to the load balancer; charge the client instead.
         drop(slot);
         slots.acquire(client)?
     };
@@ -253,8 +262,7 @@ async fn admit_connection<S: AsyncRead + Unpin>(
 /// What an HTTP/2 client sends first. Source: RFC 9113, section 3.4.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// The stream once it is clear which version of HTTP is spoken on it; the connection's timeouts start only then, so a client that
-/// says nothing, or stops within the preface, would hold its place for ever. A silent one is also let go at `stop`.
+/// Reads until the HTTP version is known. The connection's timeouts start only afterwards, so without `head_timeout` a client that sends nothing, or stops within the preface, would hold its slot forever. Such a client is also disconnected at `stop`.
 async fn read_preface<S>(
     mut stream: S,
     head_timeout: Duration,
@@ -273,7 +281,7 @@ where
     has_data.then(|| PrefixedStream::new(head, stream))
 }
 
-/// Reads until `head` is the preface, or something else.
+/// Reads until `head` is the complete HTTP/2 preface or differs from it.
 async fn read_version(stream: &mut (impl AsyncRead + Unpin), head: &mut Vec<u8>) -> io::Result<()> {
     while HTTP2_PREFACE.starts_with(head) && head.len() < HTTP2_PREFACE.len() {
         let missing = (HTTP2_PREFACE.len() - head.len()) as u64;
@@ -284,7 +292,7 @@ async fn read_version(stream: &mut (impl AsyncRead + Unpin), head: &mut Vec<u8>)
     Ok(())
 }
 
-/// The certificates that a client has shown.
+/// The certificate chain that the client presented.
 fn client_certificates<S>(stream: &tokio_rustls::server::TlsStream<S>) -> Certificates {
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     chain
@@ -302,7 +310,7 @@ async fn accept<L: ClientListener>(listener: &L) -> Option<(L::Stream, IpAddr)> 
     match listener.next_client().await {
         Ok(accepted) => Some(accepted),
         Err(error) => {
-            // Out of descriptors, usually: wait for some connection to end instead of spinning.
+            // Usually the process is out of descriptors: wait for a connection to close instead of spinning.
             tracing::warn!(%error, "accepting a client connection failed");
             tokio::time::sleep(Duration::from_millis(100)).await;
             None
@@ -341,7 +349,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_silent_client_is_let_go_and_a_speaking_one_loses_nothing() {
-        let (soon, stop) = (Duration::from_millis(50), CancellationToken::new());
+        let soon = Duration::from_millis(50);
+        let stop = CancellationToken::new();
         let (silent, server) = tokio::io::duplex(64);
         assert!(read_preface(server, soon, &stop).await.is_none());
         drop(silent);

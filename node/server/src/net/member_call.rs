@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Only members can call: the cluster port requires mutual TLS, and a client's request is forwarded only if its path is the API's.
-//! - Version 0.1.0 responds 404 and does nothing else.
+//! - Version 0.1.0 responds with 404 and does nothing else.
 
 use std::{sync::Arc, time::Instant};
 
@@ -18,10 +18,9 @@ use strongroom_core::HttpResponseBody;
 use super::forward::Forwarder;
 
 const PATH_PREFIX: &str = "/member/";
-/// Largest request body, bytes.
 const MAX_REQUEST_BYTES: usize = 8 << 20;
 
-/// Why a call has no result.
+/// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MemberCallError {
     /// The member does not know this call.
@@ -38,13 +37,13 @@ pub(crate) type MemberCallHandler = Arc<
 >;
 
 /// Calls `name` on the member with this Raft ID.
-pub(crate) async fn call<Q: Serialize, R: DeserializeOwned>(
+pub(crate) async fn call<Req: Serialize, Resp: DeserializeOwned>(
     forwarder: &Forwarder,
     member: u64,
     name: &str,
-    request: &Q,
+    request: &Req,
     deadline: Instant,
-) -> Result<R, MemberCallError> {
+) -> Result<Resp, MemberCallError> {
     let body = serde_json::to_vec(request).map_err(call_error)?;
     let request = Request::post(format!("{PATH_PREFIX}{name}")).body(Bytes::from(body));
     let response = forwarder.send_to_member(member, request.map_err(call_error)?, deadline);
@@ -59,25 +58,25 @@ pub(crate) async fn call<Q: Serialize, R: DeserializeOwned>(
 }
 
 /// Decodes `body`, runs `handle`, and encodes its result.
-pub(crate) async fn handle_json<Q: DeserializeOwned, R: Serialize, F>(
+pub(crate) async fn handle_json<Req: DeserializeOwned, Resp: Serialize, F>(
     body: &[u8],
-    handle: impl FnOnce(Q) -> F,
+    handle: impl FnOnce(Req) -> F,
 ) -> Result<Vec<u8>, MemberCallError>
 where
-    F: Future<Output = Result<R, String>>,
+    F: Future<Output = Result<Resp, String>>,
 {
     let request = serde_json::from_slice(body).map_err(call_error)?;
     let response = handle(request).await.map_err(MemberCallError::Failed)?;
     serde_json::to_vec(&response).map_err(call_error)
 }
 
-/// The name of the call, if `request` is one.
+/// The name of the call, if `request` is a member call.
 pub(super) fn call_name<B>(request: &Request<B>) -> Option<String> {
     let name = request.uri().path().strip_prefix(PATH_PREFIX)?;
     Some(name.to_owned())
 }
 
-/// Has `handler` respond to the call `name`.
+/// Runs `handler` for the call `name`, and builds the HTTP response.
 pub(super) async fn respond(
     handler: &MemberCallHandler,
     name: String,

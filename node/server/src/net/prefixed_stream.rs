@@ -1,4 +1,4 @@
-//! A connection whose first bytes were read to find its protocol.
+//! A stream that replays the bytes that were read to detect its protocol.
 
 use std::{
     io::{self, IoSlice},
@@ -8,7 +8,7 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A stream of which the first bytes have been read: they are given again.
+/// A stream that yields `prefix` before it reads from the underlying stream.
 pub(crate) struct PrefixedStream<S> {
     pub(super) prefix: Vec<u8>,
     consumed: usize,
@@ -16,7 +16,7 @@ pub(crate) struct PrefixedStream<S> {
 }
 
 impl<S> PrefixedStream<S> {
-    /// `head` was read from `stream`.
+    /// `prefix` holds the bytes that were already read from `stream`.
     pub(crate) fn new(prefix: Vec<u8>, stream: S) -> Self {
         Self {
             prefix,
@@ -61,7 +61,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PrefixedStream<S> {
         bytes: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match bytes {
-            // As nearly every answer is. `send` does not go through the kernel's file layer, as `writev` does.
+            // Nearly every response is a single buffer. Unlike `writev`, `send` bypasses the kernel's file layer.
             [single] => Pin::new(&mut self.stream).poll_write(context, single),
             _ => Pin::new(&mut self.stream).poll_write_vectored(context, bytes),
         }

@@ -1,10 +1,9 @@
-//! The PROXY protocol, versions 1 and 2: a load balancer that cannot read what passes says at the start of a connection for whom it
-//! makes it.
+//! The PROXY protocol, versions 1 and 2: a load balancer that cannot read the traffic sends the client's address in a header at the start of the connection.
 //!
 //! Invariants
-//! - Only load balancers that the configuration lists are believed; of others the prefix is taken off and means nothing.
-//! - As in Vault, a connection without the prefix is a client's own.
-//! - What follows the prefix is not lost, and no more than [`MAX_HEADER_BYTES`] bytes are read for it.
+//! - Only the load balancers in the configuration are trusted; the header of any other peer is stripped and ignored.
+//! - As in Vault, a connection without the header comes directly from a client.
+//! - No data after the header is lost, and at most [`MAX_HEADER_BYTES`] bytes are read for the header.
 //!
 //! Source: <https://www.haproxy.org/download/2.8/doc/proxy-protocol.txt>
 
@@ -17,17 +16,15 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use super::prefixed_stream::PrefixedStream;
 
-/// Longest prefix, bytes. Version 2 can be 64 KiB; what load balancers add to the addresses is some hundred.
+/// Version 2 allows 64 KiB, but load balancers add only a few hundred bytes to the addresses.
 const MAX_HEADER_BYTES: usize = 4096;
-/// How version 1 begins.
 const V1_SIGNATURE: &[u8] = b"PROXY ";
-/// How version 2 begins.
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 
-/// The client at the other end of `stream`, and the stream behind the prefix, if there is one. `from` is at the other end of TCP.
+/// Returns the client's address, and the stream after the PROXY header if there is one. `peer_ip` is the address of the TCP peer.
 ///
 /// # Errors
-/// The connection must be closed: it is not allowed, or the prefix is damaged or cut off.
+/// The peer is not allowed, or the header is malformed or truncated. The connection must be closed.
 pub(crate) async fn read_client_address<S: AsyncRead + Unpin>(
     mut stream: S,
     peer_ip: IpAddr,
@@ -38,32 +35,36 @@ pub(crate) async fn read_client_address<S: AsyncRead + Unpin>(
         Some(ProxyProtocolPolicy::UseAlways) => true,
         Some(ProxyProtocolPolicy::Authorized {
             addresses,
-            deny_unauthorized: only,
+            deny_unauthorized,
         }) => {
             let is_listed = is_in_networks(addresses, peer_ip);
-            if *only && !is_listed {
+            if *deny_unauthorized && !is_listed {
                 return Err(io::ErrorKind::PermissionDenied.into());
             }
             is_listed
         }
     };
+
     let mut buffer = Vec::with_capacity(128);
     loop {
         match parse_header(&buffer)? {
             ProxyHeaderState::Incomplete => {
                 let capacity_left = (MAX_HEADER_BYTES - buffer.len()) as u64;
-                if (&mut stream)
+                let bytes_read = (&mut stream)
                     .take(capacity_left)
                     .read_buf(&mut buffer)
-                    .await?
-                    == 0
-                {
+                    .await?;
+                if bytes_read == 0 {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
             }
             ProxyHeaderState::Absent => return Ok((peer_ip, PrefixedStream::new(buffer, stream))),
             ProxyHeaderState::Complete { client, length } => {
-                let client = client.filter(|_| is_trusted).unwrap_or(peer_ip);
+                let client = if is_trusted {
+                    client.unwrap_or(peer_ip)
+                } else {
+                    peer_ip
+                };
                 let rest = buffer.split_off(length);
                 return Ok((client, PrefixedStream::new(rest, stream)));
             }
@@ -71,14 +72,14 @@ pub(crate) async fn read_client_address<S: AsyncRead + Unpin>(
     }
 }
 
-/// What the first bytes of a connection are.
+/// The result of parsing the first bytes of a connection.
 #[derive(Debug, PartialEq, Eq)]
 enum ProxyHeaderState {
-    /// More is needed to tell.
+    /// More bytes are needed.
     Incomplete,
     Absent,
     Complete {
-        /// `None`: the load balancer speaks for itself, as for a health check.
+        /// `None` for the load balancer's own connection, such as a health check.
         client: Option<IpAddr>,
         length: usize,
     },
@@ -156,9 +157,11 @@ mod tests {
 
     #[tokio::test]
     async fn listed_load_balancers_are_believed() {
-        let (v2, v6) = (binary("1.2.3.4:5"), binary("[2001:db8::1]:5"));
+        let v2 = binary("1.2.3.4:5");
+        let v6 = binary("[2001:db8::1]:5");
         let text = b"PROXY TCP4 1.2.3.4 10.0.0.1 56324 443\r\n";
-        let (own, named) = ("10.0.0.9", "1.2.3.4");
+        let own = "10.0.0.9";
+        let named = "1.2.3.4";
         for (prefix, proxies, want) in [
             (&v2[..], None, Some(own)),
             (&v2, Some(ProxyProtocolPolicy::UseAlways), Some(named)),

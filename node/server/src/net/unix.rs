@@ -1,7 +1,7 @@
 //! The socket of a `listener "unix"`.
 //!
 //! Invariants
-//! - Nobody can connect before the socket has its owner and mode.
+//! - No client can connect before the socket has its owner and mode.
 //! - Only a socket that no process listens on is replaced, never another kind of file.
 
 use std::{
@@ -99,7 +99,7 @@ mod tests {
         assert_eq!(fs::read(path).unwrap(), b"data");
         fs::remove_file(path).unwrap();
 
-        // Bound, and nobody listens.
+        // The socket file exists, but no process listens on it.
         UnixSocket::new_stream().unwrap().bind(path).unwrap();
         let socket = bind(&settings).await.unwrap();
         assert_eq!(path.metadata().unwrap().mode() & 0o777, 0o620);

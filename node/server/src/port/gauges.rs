@@ -1,13 +1,13 @@
-//! Gauges that are read on request: the process, the node, Raft, the databases.
+//! Gauges that are sampled on request: the process, the node, Raft and the databases.
 
-use std::path::Path;
+use std::{path::Path, sync::atomic::Ordering};
 
 use strongroom_core::usage::{Tally, UsageCounts};
 use strongroom_telemetry::{GaugeSample, MetricSeries, process_start_ms};
 
 use crate::{shared::SharedNodeState, unsealed_node::UnsealedNode};
 
-/// Linux counts processor time in hundredths of a second everywhere this server runs.
+/// Linux counts CPU time in hundredths of a second on every platform that this server runs on.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 struct GaugeCollector(Vec<GaugeSample>);
@@ -26,7 +26,7 @@ impl GaugeCollector {
     }
 }
 
-/// Everything that can be known without asking another node.
+/// Collects all gauges that need no request to another node.
 pub(crate) fn collect_gauges(shared: &SharedNodeState) -> Vec<GaugeSample> {
     let mut gauges = GaugeCollector(Vec::new());
     add_process_gauges(&mut gauges);
@@ -39,13 +39,17 @@ pub(crate) fn collect_gauges(shared: &SharedNodeState) -> Vec<GaugeSample> {
     gauges.0
 }
 
-/// Exact for anything that fits a float; close enough beyond.
+/// Exact up to 2^53, and close enough for a metric beyond that.
 #[expect(clippy::cast_precision_loss, reason = "shown to people")]
 fn to_f64(number: u64) -> f64 {
     number as f64
 }
 
-/// Memory that the process takes.
+fn as_gauge(flag: bool) -> f64 {
+    f64::from(u8::from(flag))
+}
+
+/// The resident set size of the process.
 pub(super) fn resident_bytes() -> Option<u64> {
     Some(proc_status_field("VmRSS:")?.saturating_mul(1024))
 }
@@ -59,6 +63,7 @@ fn add_process_gauges(gauges: &mut GaugeCollector) {
             "Resident memory size in bytes.",
         );
     }
+
     if let Some(threads) = proc_status_field("Threads:") {
         gauges.add(
             "process.threads",
@@ -67,6 +72,7 @@ fn add_process_gauges(gauges: &mut GaugeCollector) {
             "Number of threads.",
         );
     }
+
     if let Ok(open_fds) = std::fs::read_dir("/proc/self/fd") {
         let open_fds = u64::try_from(open_fds.count()).unwrap_or(u64::MAX);
         gauges.add(
@@ -76,6 +82,7 @@ fn add_process_gauges(gauges: &mut GaugeCollector) {
             "Number of open file descriptors.",
         );
     }
+
     if let Some(seconds) = cpu_seconds() {
         gauges.add(
             "process.cpu_seconds_total",
@@ -84,6 +91,7 @@ fn add_process_gauges(gauges: &mut GaugeCollector) {
             "CPU seconds that the process has used, in user and kernel mode",
         );
     }
+
     gauges.add(
         "process.start_time_seconds",
         &[],
@@ -101,7 +109,7 @@ fn proc_status_field(name: &str) -> Option<u64> {
 
 fn cpu_seconds() -> Option<f64> {
     let text = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The name in brackets may hold spaces.
+    // The process name, in parentheses, may contain spaces.
     let (_, fields) = text.rsplit_once(')')?;
     let mut times = fields.split_whitespace().skip(11);
     let mut time = || times.next()?.parse::<u64>().ok();
@@ -117,8 +125,8 @@ fn add_node_gauges(gauges: &mut GaugeCollector, shared: &SharedNodeState) {
     let is_leader = unsealed
         .as_ref()
         .is_some_and(|unsealed| unsealed.raft.watch().borrow().is_ready_leader);
-    let as_gauge = |flag: bool| f64::from(u8::from(flag));
     let label = [("cluster", cluster)];
+
     gauges.add(
         "vault.core.unsealed",
         &label,
@@ -131,12 +139,14 @@ fn add_node_gauges(gauges: &mut GaugeCollector, shared: &SharedNodeState) {
         as_gauge(is_leader),
         "1 on the leader",
     );
+
     if let Some(core) = serving_node.and_then(|unsealed| unsealed.core()) {
         gauges.add(
             "strongroom.barrier_key_encryptions",
             &[],
             to_f64(core.storage().barrier().status().encryptions),
-            "Encryptions with the active barrier key in the whole cluster; writes are rejected at 4294967296",
+            "Encryptions with the active barrier key in the whole cluster; writes are rejected at \
+             4294967296",
         );
         gauges.add(
             "strongroom.feature_level",
@@ -145,21 +155,38 @@ fn add_node_gauges(gauges: &mut GaugeCollector, shared: &SharedNodeState) {
             "The cluster's active feature level",
         );
     }
+
     gauges.add(
         "strongroom.feature_level_supported",
         &[],
         f64::from(strongroom_kit::feature::MAX_LEVEL),
         "The highest feature level that this node supports",
     );
+
     if let Some(unsealed) = &unsealed {
         let keys_are_stale = &unsealed.key_store.are_stale;
         gauges.add(
             "strongroom.keys_are_old",
             &[],
-            as_gauge(keys_are_stale.load(std::sync::atomic::Ordering::Relaxed)),
+            as_gauge(keys_are_stale.load(Ordering::Relaxed)),
             "1 while this node's seal cannot decrypt the cluster's rotated keys",
         );
     }
+
+    add_seal_gauges(gauges, shared, unsealed.as_deref());
+    gauges.add(
+        "strongroom.leaving",
+        &[],
+        as_gauge(shared.shutting_down.load(Ordering::Relaxed)),
+        "1 while the node is shutting down",
+    );
+}
+
+fn add_seal_gauges(
+    gauges: &mut GaugeCollector,
+    shared: &SharedNodeState,
+    unsealed: Option<&UnsealedNode>,
+) {
     let has_failed_proof = shared.proof_failure().is_some();
     gauges.add(
         "strongroom.seal_proof_failed",
@@ -174,8 +201,8 @@ fn add_node_gauges(gauges: &mut GaugeCollector, shared: &SharedNodeState) {
         as_gauge(health == strongroom_seal::hsm::SealHealth::Ok && !has_failed_proof),
         "1 while the HSM is available",
     );
-    let trial = unsealed.as_ref();
-    if let Some(trial) = trial.and_then(|unsealed| unsealed.unseal_trial.load_full()) {
+
+    if let Some(trial) = unsealed.and_then(|unsealed| unsealed.unseal_trial.load_full()) {
         gauges.add(
             "strongroom.could_unseal",
             &[],
@@ -191,20 +218,10 @@ fn add_node_gauges(gauges: &mut GaugeCollector, shared: &SharedNodeState) {
             );
         }
     }
-    gauges.add(
-        "strongroom.leaving",
-        &[],
-        as_gauge(
-            shared
-                .shutting_down
-                .load(std::sync::atomic::Ordering::Relaxed),
-        ),
-        "1 while the node is shutting down",
-    );
 }
 
 fn add_disk_gauges(gauges: &mut GaugeCollector, dir: &Path) {
-    // The directory may not be there yet.
+    // The directory may not exist yet.
     let Ok(stat) = rustix::fs::statvfs(dir) else {
         return;
     };
@@ -231,6 +248,7 @@ fn add_raft_gauges(gauges: &mut GaugeCollector, unsealed: &UnsealedNode) {
         ("cluster", unsealed.cluster.name.as_str()),
         ("peer_id", local_name),
     ];
+
     for (name, value, help) in [
         (
             "applied_index",
@@ -252,6 +270,7 @@ fn add_raft_gauges(gauges: &mut GaugeCollector, unsealed: &UnsealedNode) {
         let name = format!("vault.raft_storage.stats.{name}");
         gauges.add(&name, &labels, to_f64(value), help);
     }
+
     gauges.add(
         "strongroom.raft_last_log_index",
         &[],
@@ -261,9 +280,10 @@ fn add_raft_gauges(gauges: &mut GaugeCollector, unsealed: &UnsealedNode) {
     gauges.add(
         "strongroom.raft_has_leader",
         &[],
-        f64::from(u8::from(status.leader.is_some())),
+        as_gauge(status.leader.is_some()),
         "1 while this node knows a leader",
     );
+
     let voters = status.members.iter().filter(|member| member.voter).count();
     for (name, value, help) in [
         (
@@ -280,9 +300,11 @@ fn add_raft_gauges(gauges: &mut GaugeCollector, unsealed: &UnsealedNode) {
             help,
         );
     }
+
     add_peer_gauges(gauges, &status);
     add_snapshot_gauges(gauges, &unsealed.raft.snapshot_stats());
     add_integrity_gauges(gauges, &unsealed.raft);
+
     let usage = unsealed.raft.usage();
     gauges.add(
         "strongroom.in_flight_bytes",
@@ -392,6 +414,7 @@ fn add_snapshot_gauges(gauges: &mut GaugeCollector, stats: &strongroom_raft::Sna
     ] {
         gauges.add(&format!("strongroom.{name}"), &[], to_f64(value), help);
     }
+
     for (name, time, help) in [
         (
             "snapshot_take_seconds",
@@ -406,6 +429,7 @@ fn add_snapshot_gauges(gauges: &mut GaugeCollector, stats: &strongroom_raft::Sna
     ] {
         gauges.add(&format!("strongroom.{name}"), &[], time.as_secs_f64(), help);
     }
+
     let taken_at_secs = stats.last_built_ms / 1000;
     gauges.add(
         "strongroom.snapshot_taken_time_seconds",
@@ -415,7 +439,7 @@ fn add_snapshot_gauges(gauges: &mut GaugeCollector, stats: &strongroom_raft::Sna
     );
 }
 
-/// What only the leader knows of the others.
+/// Each follower's replication progress, which only the leader knows.
 fn add_peer_gauges(gauges: &mut GaugeCollector, status: &strongroom_raft::RaftNodeStatus) {
     if !status.is_ready_leader {
         return;
@@ -443,7 +467,7 @@ fn add_peer_gauges(gauges: &mut GaugeCollector, status: &strongroom_raft::RaftNo
     }
 }
 
-/// Values of the whole cluster. Only the leader exports them, so that a sum over all nodes is right.
+/// Cluster-wide values. Only the leader exports them, so that a sum over all nodes is correct.
 fn add_leader_gauges(gauges: &mut GaugeCollector, unsealed: &UnsealedNode) {
     if !unsealed.raft.role().is_ready_leader {
         return;
@@ -451,6 +475,7 @@ fn add_leader_gauges(gauges: &mut GaugeCollector, unsealed: &UnsealedNode) {
     if let Some(status) = unsealed.raft.autopilot() {
         add_autopilot_gauges(gauges, &status, unsealed.raft.status().applied);
     }
+
     if let Some(counted) = unsealed.usage_counts.usage.load_full() {
         add_usage_gauges(gauges, &counted);
         add_tally_gauges(gauges, &counted.gauges, &unsealed.cluster.name);
@@ -458,6 +483,7 @@ fn add_leader_gauges(gauges: &mut GaugeCollector, unsealed: &UnsealedNode) {
     if let Some(census) = unsealed.usage_counts.census.load_full() {
         add_tally_gauges(gauges, &census.gauges, &unsealed.cluster.name);
     }
+
     if let Some(core) = unsealed.core() {
         let key = core.storage().barrier().status();
         gauges.add(
@@ -486,6 +512,7 @@ fn add_autopilot_gauges(
         to_f64(status.failure_tolerance as u64),
         "Voters that can fail without loss of quorum",
     );
+
     for server in &status.servers {
         let name = server.info.name.as_str();
         gauges.add(
@@ -494,6 +521,7 @@ fn add_autopilot_gauges(
             to_f64(server.healthy.into()),
             "1 if the node is healthy",
         );
+
         if server.leader {
             continue;
         }

@@ -25,33 +25,34 @@ async fn route(
     name: &str,
     body: &[u8],
 ) -> Result<Vec<u8>, MemberCallError> {
-    let running = shared.unsealed();
-    let running = running.ok_or_else(|| MemberCallError::Failed("it is sealed".to_owned()))?;
+    let unsealed = shared.unsealed();
+    let unsealed = unsealed.ok_or_else(|| MemberCallError::Failed("it is sealed".to_owned()))?;
+
     match name {
         key_report::CALL_NAME => {
             member_call::handle_json(body, |query| {
-                key_report::local_report(&running.key_reporter, query)
+                key_report::local_report(&unsealed.key_reporter, query)
             })
             .await
         }
         key_proof::CALL_NAME => {
             member_call::handle_json(body, |request| {
-                key_proof::respond(&running.restore_context.prover, request)
+                key_proof::respond(&unsealed.restore_context.prover, request)
             })
             .await
         }
         discard::CALL_NAME => {
             member_call::handle_json(body, |key| {
-                discard::local_report(&running.raft, &shared.hsm, key)
+                discard::local_report(&unsealed.raft, &shared.hsm, key)
             })
             .await
         }
         status::CALL => {
-            member_call::handle_json(body, |()| status::local(&running.replication)).await
+            member_call::handle_json(body, |()| status::local(&unsealed.replication)).await
         }
         takeover::CALL => {
             member_call::handle_json(body, |epoch| {
-                takeover::step_aside(&running.replication, epoch)
+                takeover::step_aside(&unsealed.replication, epoch)
             })
             .await
         }

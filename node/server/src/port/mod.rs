@@ -1,4 +1,4 @@
-//! The node as the API sees it: its phase, the leader, and passing init and join to the lifecycle.
+//! Implements the API's node traits: reports the node's phase and the leader, and passes init and join requests to the lifecycle task.
 
 mod gauges;
 mod integrity;
@@ -57,7 +57,7 @@ use crate::{
     unsealed_node::UnsealedNode,
 };
 
-/// [`LocalNode`] and its parts on the shared state.
+/// Implements [`LocalNode`] and its component traits on the shared node state.
 pub(crate) struct NodePort(pub(crate) Arc<SharedNodeState>);
 
 #[async_trait]
@@ -97,7 +97,7 @@ impl LocalNode for NodePort {
         let Some(unsealed) = self.0.unsealed() else {
             return NodeRole::NoLeader;
         };
-        // Asked for every write: the role alone is cheap, the whole status is not.
+        // Called for every write: the role is cheap to read, but the whole status is not.
         let role = unsealed.raft.role();
         if role.is_ready_leader {
             return NodeRole::Leader;
@@ -106,7 +106,7 @@ impl LocalNode for NodePort {
             .leader
             .filter(|leader| *leader != unsealed.cluster.raft_id);
         match leader.and_then(|leader| unsealed.raft.api_addr(leader)) {
-            // As in Vault, a redirect leaves the path of `api_addr` out.
+            // As in Vault, a redirect omits the path of `api_addr`.
             Some(url) => NodeRole::Follower {
                 leader_api_addr: strongroom_config::without_path(&url).to_owned(),
             },
@@ -129,11 +129,13 @@ impl LocalNode for NodePort {
                 Some(unsealed.key_store.bundle.load().config.recovery())
             }
         };
+
         let unsealed = self.0.unsealed();
         let sealed = self.core().is_none();
-        let serving_node = unsealed.as_ref().filter(|_| !sealed);
+        let serving_node = if sealed { None } else { unsealed.as_ref() };
         let (progress, nonce) = self.0.unseal_attempt.progress();
         let is_manual_unseal = self.0.config.seal.needs_unseal_keys();
+
         SealStatus {
             seal_type: self.0.host().seal_kind().to_owned(),
             initialized: recovery.is_some(),
@@ -145,8 +147,8 @@ impl LocalNode for NodePort {
             version: VERSION.to_owned(),
             build_date: BUILD_DATE.to_owned(),
             migration: self.0.migration_state().is_some(),
-            cluster_name: serving_node.map(|r| r.cluster.name.clone()),
-            cluster_id: serving_node.map(|r| cluster_uuid(&r.cluster.id)),
+            cluster_name: serving_node.map(|node| node.cluster.name.clone()),
+            cluster_id: serving_node.map(|node| cluster_uuid(&node.cluster.id)),
             recovery_seal: !is_manual_unseal,
             recovery_seal_type: if is_manual_unseal { "" } else { "shamir" }.to_owned(),
             storage_type: "raft".to_owned(),
@@ -261,7 +263,7 @@ impl NodeCluster for NodePort {
         deadline: Instant,
     ) -> Result<FeatureLevels, ClusterError> {
         let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
-        // In a task of its own: a client that disconnects must not end the hold on admissions early.
+        // Runs in its own task, so that a client that disconnects does not release the admission lock early.
         let raise = async move { feature_level::raise(&unsealed.cluster, level, deadline).await };
         let raised = tokio::spawn(raise).await;
         raised.map_err(|error| ClusterError::Failed(format_chain(&error)))?
@@ -286,7 +288,7 @@ impl NodeCluster for NodePort {
         let unsealed = self.0.unsealed();
         let unsealed = unsealed.ok_or_else(|| not_sent("this node is sealed"))?;
         let status = unsealed.raft.status();
-        // Of two of one name, the newer one is meant.
+        // If two members have the same name, the newer one is meant.
         let mut newest_first = status.members.iter().rev();
         let member = newest_first.find(|member| member.info.name == name);
         let member = member.ok_or_else(|| not_sent("there is no such node"))?;
@@ -327,10 +329,8 @@ impl NodeCluster for NodePort {
     async fn join_challenge(&self, request: ChallengeRequest) -> Result<JoinChallenge, JoinError> {
         let unsealed = self.require_leader()?;
         join::validate_node_id(&request.server_id)?;
-        let (term, bundle) = (
-            unsealed.raft.role().term,
-            unsealed.key_store.bundle.load_full(),
-        );
+        let term = unsealed.raft.role().term;
+        let bundle = unsealed.key_store.bundle.load_full();
         // After a restore of a lower level, the log still holds commands of the recorded one.
         let level = bundle.config.level().max(unsealed.raft.recorded_level());
         let config = bundle.config.at_level(level);
@@ -347,13 +347,15 @@ impl NodeCluster for NodePort {
         let secret = unsealed
             .join_gate
             .verify(unsealed.raft.role().term, &request)?;
+
         let _admission_guard = unsealed.cluster.admission_lock.try_read().map_err(|_| {
             JoinError::Unavailable(
                 "the feature level is being raised, or a snapshot is being restored; try again"
                     .to_owned(),
             )
         })?;
-        // The joiner supports the level of its challenge, and perhaps no higher one.
+
+        // The joining node supports the level of its challenge, but perhaps no higher one.
         let check_level = || match CoreRows::read(&unsealed.raft).and_then(|rows| rows.config()) {
             Ok(config) if config.level() <= secret.feature_level() => Ok(()),
             Ok(_) => Err(JoinError::Unavailable(
@@ -362,10 +364,12 @@ impl NodeCluster for NodePort {
             Err(reason) => Err(JoinError::Unavailable(reason)),
         };
         check_level()?;
+
         let bundle = unsealed.key_store.bundle.load_full();
         let mut grant =
             join::admit_learner(&unsealed.raft, &bundle, &unsealed.cluster.id, &request).await?;
-        // A change of the level that had timed out may have been committed first.
+
+        // A level change that had timed out may have been committed before the admission.
         check_level()?;
         secret.sign_grant(&request.answer, &mut grant);
         Ok(grant)
@@ -545,7 +549,7 @@ impl NodeLifecycle for NodePort {
             return Err(JoinError::BadRequest(REMOVED_MESSAGE.to_owned()));
         }
         if !self.0.may_be_uninitialized() {
-            // As Vault does: a node that is in a cluster says so and changes nothing.
+            // As in Vault, a node that is already in a cluster reports success and changes nothing.
             return Ok(true);
         }
         let (reply, response) = oneshot::channel();
@@ -565,10 +569,10 @@ impl NodeLifecycle for NodePort {
     }
 
     async fn seal(&self) -> Result<(), ClusterError> {
-        // Who comes second finds it done.
+        // If the node is already sealed, there is nothing to do.
         if let Some(unsealed) = self.0.unsealed() {
             let shared = Arc::clone(&self.0);
-            // In a task of its own: a client that goes away must not stop it half way.
+            // Runs in its own task, so that a client that disconnects does not cancel it halfway.
             let task = tokio::spawn(async move { stop::seal(&shared, &unsealed).await });
             task.await
                 .map_err(|error| ClusterError::Failed(format_chain(&error)))?;
@@ -603,7 +607,7 @@ impl NodeSnapshots for NodePort {
         options: RestoreOptions,
     ) -> Result<SnapshotReport, SnapshotError> {
         let shared = Arc::clone(&self.0);
-        // In a task of its own: a client that goes away must not stop it half way.
+        // Runs in its own task, so that a client that disconnects does not cancel it halfway.
         let task = if options.creates_cluster {
             if !self.is_empty() {
                 return Err(SnapshotError::Unavailable(
@@ -640,14 +644,15 @@ impl NodeHealth for NodePort {
             status.members.iter().find(|member| member.raft_id == id)
         });
         let is_self = status.as_ref().is_some_and(|s| s.is_ready_leader);
+        let leader_since_ms = match &status {
+            Some(status) if is_self => status.leader_since_ms,
+            Some(_) | None => None,
+        };
+
         LeaderStatus {
             ha_enabled: true,
             is_self,
-            active_time: status
-                .as_ref()
-                .filter(|_| is_self)
-                .and_then(|s| s.leader_since_ms)
-                .map(clock::rfc3339),
+            active_time: leader_since_ms.map(clock::rfc3339),
             leader_address: leader.map_or_else(String::new, |m| m.info.api_addr.clone()),
             leader_cluster_address: leader
                 .map_or_else(String::new, |m| format!("https://{}", m.info.cluster_addr)),
@@ -714,7 +719,8 @@ impl NodeDiagnostics for NodePort {
                 .map(|unsealed| unsealed.cluster.name.clone())
                 .unwrap_or_default(),
         };
-        let (gauges, now) = (gauges::collect_gauges(&self.0), clock::now_ms());
+        let gauges = gauges::collect_gauges(&self.0);
+        let now = clock::now_ms();
         match format {
             MetricsFormat::Json => Some(telemetry::render_json(&gauges, &naming, now).to_string()),
             MetricsFormat::Prometheus => settings
@@ -753,7 +759,7 @@ impl NodePort {
     }
 }
 
-/// Requests that waited for a core. Registered at start-up, so that the first increment shows in a rate.
+/// Counts requests that waited for a core. Registered at startup, so that the first increment shows in a rate.
 pub(crate) fn held_requests_counter() -> &'static Counter {
     static HELD: LazyLock<Counter> = LazyLock::new(|| {
         describe_counter!(
@@ -765,10 +771,10 @@ pub(crate) fn held_requests_counter() -> &'static Counter {
     &HELD
 }
 
-/// How long one who asks waits while the node does not know whether there is a cluster. Other nodes that ask give up after two seconds.
+/// How long a caller waits while the node does not yet know whether it is initialized. Other nodes time out this request after two seconds.
 const INIT_STATE_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Longest pause before looking again for a core.
+/// The longest delay between two checks for a core.
 const CORE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 fn sealed_error() -> SnapshotError {

@@ -1,4 +1,4 @@
-//! The API's port for DR replication.
+//! Implements the API's trait for DR replication.
 
 use std::{sync::Arc, time::Instant};
 
@@ -17,8 +17,8 @@ use crate::replication::{
 
 impl NodePort {
     async fn operation(&self, deadline: Instant) -> Result<Operation, ClusterError> {
-        let running = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
-        Operation::begin(&running.replication, deadline).await
+        let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
+        Operation::begin(&unsealed.replication, deadline).await
     }
 }
 
@@ -91,8 +91,9 @@ impl DrReplication for NodePort {
         force: bool,
         deadline: Instant,
     ) -> Result<Vec<String>, ClusterError> {
-        let (shared, cluster_addr) = (Arc::clone(&self.0), cluster_addr.to_owned());
-        // It outlives a client that disconnects, because the primary may already have stepped aside.
+        let shared = Arc::clone(&self.0);
+        let cluster_addr = cluster_addr.to_owned();
+        // Runs in its own task, to outlive a client that disconnects: the primary may already have stepped aside.
         let promotion = tokio::spawn(async move {
             let operation = Self(shared).operation(deadline).await?;
             Box::pin(operation.promote(&cluster_addr, force)).await
@@ -128,10 +129,10 @@ impl DrReplication for NodePort {
     }
 
     fn is_operation_token(&self, token: &str) -> bool {
-        let served = self
+        let active_core = self
             .0
             .unsealed()
-            .and_then(|running| running.serving.active_core());
-        served.is_some_and(|served| operations::is_operation_token(&served, token))
+            .and_then(|unsealed| unsealed.serving.active_core());
+        active_core.is_some_and(|active_core| operations::is_operation_token(&active_core, token))
     }
 }

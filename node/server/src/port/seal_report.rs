@@ -22,7 +22,7 @@ use crate::{
     shared::SharedNodeState,
 };
 
-/// Keys whose attributes are requested at once, so that a report does not fill the HSM's queue.
+/// Limits concurrent attribute queries, so that a report does not fill the HSM's queue.
 const MAX_CONCURRENT_KEY_QUERIES: usize = 4;
 
 pub(super) fn value_header(stored: &[u8]) -> ValueHeader {
@@ -50,6 +50,7 @@ pub(super) async fn inventory(
         .serving
         .active_core()
         .ok_or(StoreError::Superseded)?;
+
     let rows = CoreRows::read(&unsealed.raft).map_err(StoreError::Fatal)?;
     let config = rows.config().map_err(StoreError::Fatal)?;
     let stored_header = |name| {
@@ -57,6 +58,7 @@ pub(super) async fn inventory(
             .map(value_header)
             .map_err(StoreError::Fatal)
     };
+
     let parts = config.parts();
     let keys: Vec<_> = parts
         .map(|part| report_keys(&shared.hsm, part, attributes_deadline))
@@ -74,17 +76,18 @@ pub(super) async fn inventory(
     })
 }
 
-/// The key of one seal, and its HMAC key if it has one.
+/// Reports the key of one seal, and its HMAC key if it has one. Attributes are queried only if there is a `deadline`.
 async fn report_keys(hsm: &Hsm, part: &SealKey, deadline: Option<Instant>) -> Vec<ReportedKey> {
     let in_hsm = part.kept.is_none();
-    let queried = match deadline.filter(|_| in_hsm) {
-        Some(deadline) => tokio::time::timeout_at(deadline.into(), hsm.attributes(part))
+    let queried = match deadline {
+        Some(deadline) if in_hsm => tokio::time::timeout_at(deadline.into(), hsm.attributes(part))
             .await
             .unwrap_or(Err(HsmError::Timeout)),
-        None => Ok(Default::default()),
+        Some(_) | None => Ok(Default::default()),
     };
     let error = queried.as_ref().err().map(|error| format_chain(error));
     let (key_attributes, hmac_attributes) = queried.unwrap_or_default();
+
     let key = ReportedKey {
         seal: part.seal_name().to_owned(),
         seal_type: report::seal_type(part),
@@ -105,6 +108,7 @@ async fn report_keys(hsm: &Hsm, part: &SealKey, deadline: Option<Instant>) -> Ve
         attributes: in_hsm.then(|| to_key_attributes(key_attributes)),
         error,
     };
+
     let hmac_key = part.hmac_label.clone().map(|label| ReportedKey {
         label,
         id: part.hmac_id.clone().unwrap_or_default(),

@@ -1,11 +1,10 @@
-//! Unsealing by hand: operators give their shares of the unseal key, one after the other, to each node.
+//! Manual unseal: operators submit their shares of the unseal key to each node, one at a time.
 //!
-//! Anybody who reaches the port may give shares. So nothing is kept but as many as are needed, and nothing is told of any of them
-//! before the last one has come.
+//! Any client that reaches the port may submit shares. So no more shares are held than the threshold, and nothing is revealed about any of them before the last one has arrived.
 //!
 //! Invariants
-//! - A key that does not open the cluster's seal changes nothing; all shares must be given again then.
-//! - Shares are wiped as soon as they have been put together.
+//! - A key that does not unlock the cluster's seal changes nothing; all shares must then be submitted again.
+//! - Shares are zeroized as soon as they have been combined.
 
 use std::{
     sync::Arc,
@@ -30,52 +29,37 @@ use crate::{
     unsealed_node::UnsealedNode,
 };
 
-/// How long the answer to the last share waits for the node to serve. A node that is about to join may need longer.
+/// How long the response to the last share waits for the node to serve. A node that is about to join may need longer.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause before looking again whether it does.
+/// The delay between two checks of a condition that this module waits for.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Carries out `sys/unseal`.
+/// Handles one `sys/unseal` request.
 pub(crate) async fn handle_unseal_step(
     shared: &SharedNodeState,
     step: UnsealStep,
 ) -> Result<(), UnsealError> {
-    let reject = |reason: &str| Err(UnsealError::Refused(reason.to_owned()));
     if let Some(outcome) = handle_snapshot_unseal_step(shared, &step).await {
         return outcome;
     }
+
     let is_migration = matches!(step, UnsealStep::Share { migrate: true, .. });
-    if is_migration
-        && matches!(&**shared.phase.load(), NodePhase::Sealed { config, .. } if shared.hsm.health_for(Some(config)) != SealHealth::Locked)
-    {
-        // It unseals itself by the seal that it has still.
+    if is_migration && can_auto_unseal(shared) {
+        // The node unseals itself with the seal that it still has.
         wait_until_serving(shared).await;
     }
-    let config = match &**shared.phase.load() {
-        NodePhase::Starting => return Err(UnsealError::Unavailable(STARTING_MESSAGE.to_owned())),
-        NodePhase::Uninitialized { .. } => return reject("Vault is not initialized"),
-        NodePhase::Removed { .. } => return reject(REMOVED_MESSAGE),
-        NodePhase::Unsealed(_)
-            if matches!(step, UnsealStep::Reset)
-                && shared.migration_state().is_none()
-                && !lacks_unseal_keys(shared) =>
-        {
-            return reject("vault is unsealed");
-        }
-        NodePhase::Unsealed(unsealed) => newest_config(unsealed)
-            .map_err(|error| UnsealError::Unavailable(format_chain(&error)))?,
-        NodePhase::Sealed { config, .. } | NodePhase::Joining { config, .. } => config.clone(),
-    };
+    let config = seal_config_for_step(shared, &step)?;
     if is_migration {
         let allowed = shared.seals.borrow().require_feature_level(config.level());
         allowed.map_err(|reason| {
             UnsealError::Refused(format!("{reason} with the previous seal configured"))
         })?;
     }
+
     let unsealed = shared.unsealed();
     let is_locked = shared.hsm.health_for(Some(&config)) == SealHealth::Locked;
     if unsealed.is_none() && !is_locked {
-        // It has its keys, and the status says what else it waits for.
+        // The node already has its keys; the seal status reports what else it is waiting for.
         if shared.config.seal.needs_unseal_keys() && !shared.hsm.is_migration(&config) {
             return Ok(());
         }
@@ -84,6 +68,7 @@ pub(crate) async fn handle_unseal_step(
             shared.warnings(&shared.phase.load()).join("; ")
         )));
     }
+
     let mut attempt = shared.unseal_attempt.0.lock().await;
     let UnsealStep::Share { share, migrate } = step else {
         *attempt = UnsealAttempt::default();
@@ -91,21 +76,21 @@ pub(crate) async fn handle_unseal_step(
     };
     let break_glass = shared.hsm.awaits_break_glass(&config);
     let threshold = break_glass.unwrap_or(config.recovery()).threshold;
-    let shares = match attempt.add_share(share, threshold) {
-        Some(shares) => shares,
-        None => return Ok(()),
+    let Some(shares) = attempt.add_share(share, threshold) else {
+        return Ok(());
     };
-    let is_valid = match unsealed.as_ref().filter(|_| !is_locked) {
-        Some(unsealed) => recovery::verify_shares(&unsealed.key_store, &shares)
+
+    let is_valid = match &unsealed {
+        Some(unsealed) if !is_locked => recovery::verify_shares(&unsealed.key_store, &shares)
             .await
             .map_err(|error| UnsealError::Unavailable(format_chain(&error)))?,
-        None => {
+        Some(_) | None => {
             let key = shares::combine(&shares, threshold);
             key.is_ok_and(|key| shared.hsm.unlock(&config, &key).is_ok())
         }
     };
     if !is_valid {
-        // They may be the first of a snapshot's, whose threshold is higher.
+        // These may be the first shares of a snapshot's unseal key, whose threshold is higher.
         if matches!(shared.restorer.unseal_keys.progress(), Some((1.., _)))
             && !migrate
             && unsealed.is_some()
@@ -113,11 +98,14 @@ pub(crate) async fn handle_unseal_step(
             return Ok(());
         }
         tracing::warn!("the unseal keys provided do not belong to this cluster");
-        return reject(
-            "invalid key: the keys provided do not reconstruct this cluster's key; at least one is wrong, and all must be provided again \
-             (a node that was offline during a rekey needs the old keys once more)",
-        );
+        return Err(UnsealError::Refused(
+            "invalid key: the keys provided do not reconstruct this cluster's key; at least one \
+             is wrong, and all must be provided again (a node that was offline during a rekey \
+             needs the old keys once more)"
+                .to_owned(),
+        ));
     }
+
     if break_glass.is_some() {
         tracing::error!(
             "the break-glass key was provided: this node decrypts all data without its seal"
@@ -125,7 +113,7 @@ pub(crate) async fn handle_unseal_step(
     } else {
         tracing::info!("the unseal key was provided");
     }
-    // A new seal key is kept by it.
+    // The unseal key is needed later to encrypt a new seal key.
     if shared.config.seal.needs_unseal_keys()
         && let Ok(key) = shares::combine(&shares, threshold)
     {
@@ -135,10 +123,11 @@ pub(crate) async fn handle_unseal_step(
         shared.hsm.allow_migration();
     }
     drop(attempt);
+
     wait_until_serving(shared).await;
-    if let Some(unsealed) = shared.unsealed().filter(|_| migrate) {
+    if migrate && let Some(unsealed) = shared.unsealed() {
         unsealed.seal_key_rotation.wakeup.notify_one();
-        // Of several nodes, the others may not even have been restarted yet.
+        // Only a single node waits: in a larger cluster, the others may not have been restarted yet.
         if unsealed.raft.status().members.len() < 2 {
             wait_for_migration(shared).await;
         }
@@ -146,7 +135,40 @@ pub(crate) async fn handle_unseal_step(
     Ok(())
 }
 
-/// Takes a step with the unseal keys of a snapshot. `None`: none are awaited, or it may be meant for the cluster's current ones.
+/// Whether the node is sealed, but its seal needs no unseal keys.
+fn can_auto_unseal(shared: &SharedNodeState) -> bool {
+    matches!(
+        &**shared.phase.load(),
+        NodePhase::Sealed { config, .. }
+            if shared.hsm.health_for(Some(config)) != SealHealth::Locked
+    )
+}
+
+/// Returns the seal configuration that `step` applies to, or an error if the node's phase does not allow the step.
+fn seal_config_for_step(
+    shared: &SharedNodeState,
+    step: &UnsealStep,
+) -> Result<SealConfig, UnsealError> {
+    let reject = |reason: &str| Err(UnsealError::Refused(reason.to_owned()));
+    match &**shared.phase.load() {
+        NodePhase::Starting => Err(UnsealError::Unavailable(STARTING_MESSAGE.to_owned())),
+        NodePhase::Uninitialized { .. } => reject("Vault is not initialized"),
+        NodePhase::Removed { .. } => reject(REMOVED_MESSAGE),
+        NodePhase::Unsealed(_)
+            if matches!(step, UnsealStep::Reset)
+                && shared.migration_state().is_none()
+                && !lacks_unseal_keys(shared) =>
+        {
+            reject("vault is unsealed")
+        }
+        NodePhase::Unsealed(unsealed) => {
+            newest_config(unsealed).map_err(|error| UnsealError::Unavailable(format_chain(&error)))
+        }
+        NodePhase::Sealed { config, .. } | NodePhase::Joining { config, .. } => Ok(config.clone()),
+    }
+}
+
+/// Applies `step` to the unseal keys of a snapshot. Returns `None` if no such keys are awaited, or if the step may be meant for the cluster's current keys.
 async fn handle_snapshot_unseal_step(
     shared: &SharedNodeState,
     step: &UnsealStep,
@@ -158,6 +180,7 @@ async fn handle_snapshot_unseal_step(
         UnsealStep::Share { share, .. } => snapshot_keys.add_share(&shared.hsm, share)?,
         UnsealStep::Reset => snapshot_keys.reset()?,
     };
+
     match progress {
         SnapshotUnsealProgress::Accepted => {
             tracing::info!("the unseal key of a snapshot was provided");
@@ -171,7 +194,9 @@ async fn handle_snapshot_unseal_step(
         }
         SnapshotUnsealProgress::Incomplete => Some(Ok(())),
         SnapshotUnsealProgress::Invalid => Some(Err(UnsealError::Refused(
-            "invalid key: the keys provided do not decrypt the snapshot; all must be provided again".to_owned(),
+            "invalid key: the keys provided do not decrypt the snapshot; all must be provided \
+             again"
+                .to_owned(),
         ))),
     }
 }
@@ -184,7 +209,7 @@ pub(crate) fn lacks_unseal_keys(shared: &SharedNodeState) -> bool {
         })
 }
 
-/// A node that has died before it stored new keys starts by the old ones, and finds in its log those that it needs unseal keys for.
+/// Returns the newer of the seal configuration in use and the one in the state. A node that crashed before it stored new keys starts with the old ones, and finds the new ones, which need unseal keys, in its log.
 fn newest_config(unsealed: &UnsealedNode) -> Result<SealConfig, BundleError> {
     let in_use = unsealed.key_store.bundle.load_full();
     let stored = SealBundle::from_state(&unsealed.raft.state())?;
@@ -194,7 +219,7 @@ fn newest_config(unsealed: &UnsealedNode) -> Result<SealConfig, BundleError> {
     })
 }
 
-/// Tells the audit devices of an `event` from before this node served, as soon as they can be known: their table is encrypted.
+/// Audits an `event` from before this node served requests. Waits for the core, because the table of audit devices is encrypted.
 pub(crate) async fn audit_startup_event(serving: Arc<ServingHandle>, event: &'static str) {
     let event_time_ms = clock::now_ms();
     loop {
@@ -206,7 +231,11 @@ pub(crate) async fn audit_startup_event(serving: Arc<ServingHandle>, event: &'st
         match core.audit_event(event, event_time_ms, deadline).await {
             Ok(()) => return,
             Err(error) => {
-                tracing::warn!(event, error = %format_chain(&error), "writing an event to the audit log failed; retrying")
+                tracing::warn!(
+                    event,
+                    error = %format_chain(&error),
+                    "writing an event to the audit log failed; retrying"
+                )
             }
         }
         tokio::time::sleep_until(deadline.into()).await;
@@ -229,7 +258,7 @@ async fn wait_until_serving(shared: &SharedNodeState) {
     let deadline = Instant::now() + READY_TIMEOUT;
     let is_serving = || match &**shared.phase.load() {
         NodePhase::Unsealed(unsealed) => unsealed.core().is_some(),
-        // It is for the operators to go on.
+        // The join cannot proceed until operators provide the snapshot's unseal keys.
         NodePhase::Joining { reason, .. } => reason == SNAPSHOT_NEEDS_UNSEAL_KEYS,
         NodePhase::Starting
         | NodePhase::Uninitialized { .. }

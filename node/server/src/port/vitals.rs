@@ -8,37 +8,36 @@ use strongroom_telemetry::{MetricSeries, MetricsSnapshot, REGISTRY, process_star
 use super::gauges;
 use crate::shared::SharedNodeState;
 
-/// Everything that can be known without asking another node, or the HSM.
+/// Collects the vitals that need no request to another node or to the HSM.
 pub(crate) fn collect_vitals(shared: &SharedNodeState) -> NodeVitals {
     let unsealed = shared.unsealed();
-    let (now, before) = (
-        REGISTRY.snapshot(clock::now_ms()),
-        REGISTRY.oldest_snapshot(),
-    );
+    let now = REGISTRY.snapshot(clock::now_ms());
+    let before = REGISTRY.oldest_snapshot();
     let latencies = |name: &str| latency_quantiles_ms(name, &now, before.as_ref());
     let sum = |name: &str, labels: &[&str]| {
         let total_in = |reading: &MetricsSnapshot| counter_total(reading, name, labels);
         total_in(&now).saturating_sub(before.as_ref().map_or(0, total_in))
     };
     let count = |outcome: &str| sum("strongroom.hsm_calls_total", &[outcome]);
-    // An HSM that answers an open session may still refuse the next start.
+
+    // An HSM that responds on an open session may still reject the login after a restart.
     let trial = unsealed
         .as_ref()
         .and_then(|unsealed| unsealed.unseal_trial.load_full());
-    let unseal_problem = trial.as_ref().and_then(|trial| trial.why.clone());
-    let unseal_problem = unseal_problem.or_else(|| {
-        shared
-            .config
-            .break_glass
-            .then(|| "break_glass is set: this node is unsealed manually".to_owned())
-    });
+    let mut unseal_problem = trial.as_ref().and_then(|trial| trial.why.clone());
+    if unseal_problem.is_none() && shared.config.break_glass {
+        unseal_problem = Some("break_glass is set: this node is unsealed manually".to_owned());
+    }
     let seals = trial.iter().flat_map(|trial| &trial.seals);
     let unavailable_seals = seals.filter(|seal| seal.why.is_some());
     let health = shared.seal_health(&shared.phase.load());
-    let unseal_problem = unseal_problem.or_else(|| {
-        (health == SealHealth::Ok && shared.config.seal.needs_unseal_keys())
-            .then(|| "unsealed; needs unseal keys after a restart".to_owned())
-    });
+    if unseal_problem.is_none()
+        && health == SealHealth::Ok
+        && shared.config.seal.needs_unseal_keys()
+    {
+        unseal_problem = Some("unsealed; needs unseal keys after a restart".to_owned());
+    }
+
     let (call_ms, slow_call_ms) = latencies("strongroom.hsm_call_seconds");
     let (sync_ms, slow_sync_ms) = latencies("strongroom.log_sync_seconds");
     let disk = rustix::fs::statvfs(&shared.config.storage.path).ok();
@@ -46,6 +45,7 @@ pub(crate) fn collect_vitals(shared: &SharedNodeState) -> NodeVitals {
         disk.as_ref()
             .map(|disk| blocks(disk).saturating_mul(disk.f_frsize))
     };
+
     NodeVitals {
         name: shared.config.storage.node_id.clone(),
         version: strongroom_base::VERSION.to_owned(),
@@ -80,7 +80,7 @@ pub(crate) fn collect_vitals(shared: &SharedNodeState) -> NodeVitals {
     }
 }
 
-/// The sum of the counters of this name whose labels have all these values.
+/// Sums the counters called `name` whose label values include all of `labels`.
 fn counter_total(reading: &MetricsSnapshot, name: &str, labels: &[&str]) -> u64 {
     let counters = reading.counters.iter().filter(|(series, _)| {
         let has_label =
@@ -90,7 +90,7 @@ fn counter_total(reading: &MetricsSnapshot, name: &str, labels: &[&str]) -> u64 
     counters.map(|(_, count)| count).sum()
 }
 
-/// The median of the last minute, and what one in a hundred was slower than.
+/// Returns the median and the 99th percentile of the last minute.
 fn latency_quantiles_ms(
     name: &str,
     now: &MetricsSnapshot,

@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-/// Replaces `dir/name` by `content` (mode 0600), durable on return.
+/// Replaces `dir/name` with `content` (mode 0600). The file is durable on return.
 pub fn write_atomically(dir: &Path, name: &str, content: &[u8]) -> std::io::Result<()> {
     let temporary = dir.join(format!("{name}.tmp"));
     let mut file = OpenOptions::new()
@@ -22,12 +22,12 @@ pub fn write_atomically(dir: &Path, name: &str, content: &[u8]) -> std::io::Resu
     sync_dir(dir)
 }
 
-/// Makes what was created, renamed or removed in `dir` durable.
+/// Makes creations, renames and removals in `dir` durable.
 pub fn sync_dir(dir: &Path) -> std::io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// The content of `dir/name`, `None` if there is no such file.
+/// Reads `dir/name`. Returns `None` if the file does not exist.
 pub(crate) fn read_if_exists(dir: &Path, name: &str) -> std::io::Result<Option<Vec<u8>>> {
     match std::fs::read(dir.join(name)) {
         Ok(content) => Ok(Some(content)),

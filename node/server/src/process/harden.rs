@@ -13,8 +13,9 @@ pub enum HardenError {
     #[error("core dumps could not be disabled")]
     CoreDumps(#[source] std::io::Error),
     #[error(
-        "memory could not be locked (the limit is too low: set LimitMEMLOCK=infinity, give CAP_IPC_LOCK, or set \
-         disable_mlock = true if this machine has no swap or only encrypted swap)"
+        "memory could not be locked (the limit is too low: set LimitMEMLOCK=infinity, give \
+         CAP_IPC_LOCK, or set disable_mlock = true if this machine has no swap or only encrypted \
+         swap)"
     )]
     LockMemory(#[source] std::io::Error),
 }
@@ -31,7 +32,7 @@ fn raise_open_file_limit() {
     }
 }
 
-/// Turns core dumps off and, if asked, locks all present and future memory.
+/// Disables core dumps and raises the open file limit. With `lock_memory`, also locks all current and future memory.
 pub fn harden(lock_memory: bool) -> Result<(), HardenError> {
     let zero_limit = Rlimit {
         current: Some(0),

@@ -1,6 +1,6 @@
-//! `strongroom hsm-helper`: this program as the process that loads a PKCS#11 module for a node (`isolation = "process"`).
+//! `strongroom hsm-helper`: runs this binary as the process that loads a PKCS#11 module for a node (`isolation = "process"`).
 //!
-//! Invariant: it sees the PIN and keys, so it is hardened like the node before it reads anything.
+//! Invariant: the helper sees the PIN and keys, so it is hardened like the node before it reads anything.
 
 use rustix::process::{Signal, set_parent_process_death_signal};
 use strongroom_base::{environment::parse_bool, errors::format_chain};
@@ -9,16 +9,16 @@ use strongroom_seal::hsm::helper::{self, HsmHelperConfig};
 
 use super::harden::harden;
 
-/// The first argument of a helper. It is no command for people, and in no help.
+/// The first argument of a helper process. The command is internal and appears in no help text.
 pub const COMMAND: &str = "hsm-helper";
 
-/// Bytes beyond which a helper is replaced, where no setting says it.
+/// The memory use above which a helper is replaced, unless the configuration sets a limit.
 pub(crate) const DEFAULT_MAX_MEMORY_BYTES: u64 = 512 << 20;
 
-/// How the node of `config` starts a helper.
+/// Builds the command with which a node starts a helper.
 pub(crate) fn command(config: &ServerConfig, max_memory: u64) -> HsmHelperConfig {
     HsmHelperConfig {
-        // The program that runs, even if an upgrade has replaced its file.
+        // The running binary, even if an upgrade has replaced its file.
         program: "/proc/self/exe".into(),
         arguments: vec![
             COMMAND.to_owned(),
@@ -30,14 +30,19 @@ pub(crate) fn command(config: &ServerConfig, max_memory: u64) -> HsmHelperConfig
     }
 }
 
-/// Runs a helper with the `arguments` after [`COMMAND`]; the exit code.
+/// Runs a helper with the `arguments` that follow [`COMMAND`], and returns the exit code.
 pub fn main(arguments: &[String], init_logging: fn(LogLevel, LogFormat)) -> u8 {
-    let Some((level, format, lock_memory)) = parse(arguments) else {
+    let Some(HelperArguments {
+        log_level,
+        log_format,
+        lock_memory,
+    }) = parse(arguments)
+    else {
         eprintln!("{COMMAND} is started by the server and cannot be run directly");
         return 1;
     };
-    init_logging(level, format);
-    // When memory runs out, the kernel should take the helper. First: a hardened process may not write there.
+    init_logging(log_level, log_format);
+    // When memory runs out, the kernel should kill the helper. This comes first, because a hardened process may not write to this file.
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "1000") {
         tracing::info!(%error, "the HSM helper process could not raise its OOM score");
     }
@@ -53,20 +58,27 @@ pub fn main(arguments: &[String], init_logging: fn(LogLevel, LogFormat)) -> u8 {
     }
 }
 
-fn parse(arguments: &[String]) -> Option<(LogLevel, LogFormat, bool)> {
+/// The settings that [`command`] passes to a helper.
+struct HelperArguments {
+    log_level: LogLevel,
+    log_format: LogFormat,
+    lock_memory: bool,
+}
+
+fn parse(arguments: &[String]) -> Option<HelperArguments> {
     let [level, format, lock_memory] = arguments else {
         return None;
     };
-    Some((
-        LogLevel::parse(level)?,
-        LogFormat::parse(format)?,
-        parse_bool(lock_memory)?,
-    ))
+    Some(HelperArguments {
+        log_level: LogLevel::parse(level)?,
+        log_format: LogFormat::parse(format)?,
+        lock_memory: parse_bool(lock_memory)?,
+    })
 }
 
 fn serve(lock_memory: bool) -> Result<(), Box<dyn std::error::Error>> {
     harden(lock_memory)?;
-    // For a helper that is past noticing that its socket is closed.
+    // Kills a helper that is stuck and would not notice that its socket is closed.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     Ok(helper::serve()?)
 }

@@ -3,8 +3,7 @@
 //! They run at a higher nice value than the rest of the server. If the process is allowed to leave `SCHED_IDLE` again, they also run under
 //! that policy, the only one that a waking `SCHED_BATCH` thread preempts. `node/DESIGN.md` gives the reasons.
 //!
-//! Invariant: only the watchdog puts a thread under `SCHED_IDLE`, and it takes a thread out that gets no CPU time. It does not allocate
-//! to do so, because a starved thread may hold a lock of the allocator.
+//! Invariant: only the watchdog moves a thread into `SCHED_IDLE`, and it moves a starved thread out again. It does not allocate to do so, because a starved thread may hold a lock of the allocator.
 //!
 //! Source: sched(7), proc_pid_stat(5).
 
@@ -40,7 +39,7 @@ static WATCHDOG: LazyLock<io::Result<mpsc::Sender<WatchedThread>>> = LazyLock::n
     thread.spawn(move || run_watchdog(&threads)).map(|_| sender)
 });
 
-/// Lowers the priority of the calling thread, which must never end.
+/// Lowers the priority of the calling thread, which must never exit.
 pub(crate) fn lower_thread_priority() {
     if let Err(reason) = try_lower_thread_priority() {
         static LOGGED: std::sync::Once = std::sync::Once::new();
@@ -51,11 +50,12 @@ pub(crate) fn lower_thread_priority() {
 fn try_lower_thread_priority() -> io::Result<()> {
     let watchdog = WATCHDOG.as_ref();
     let nice = (getpriority_process(None)? + NICE_INCREMENT).min(MAX_NICE);
-    // Leaving `SCHED_IDLE` needs the same permission as this step back.
+    // Overshoot by one and step back: the step back needs the same permission as leaving `SCHED_IDLE`.
     setpriority_process(None, (nice + 1).min(MAX_NICE))?;
     if nice == MAX_NICE || setpriority_process(None, nice).is_err() {
         return Err(io::Error::other(format!(
-            "its threads could not leave it again: that needs a nice limit (RLIMIT_NICE) that allows {nice}"
+            "its threads could not leave it again: that needs a nice limit (RLIMIT_NICE) that \
+             allows {nice}"
         )));
     }
     let Ok(policy @ ThreadSchedulePolicy::Normal(Batch | Other)) = thread_schedule_policy() else {
@@ -80,37 +80,44 @@ struct WatchedThread {
     starvation: StarvationTracker,
 }
 
+/// A change of a thread's scheduling policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PolicyChange {
+    EnterIdle,
+    LeaveIdle,
+}
+
 fn run_watchdog(new_threads: &mpsc::Receiver<WatchedThread>) {
-    // The crate sets the policy of the given thread, and then the nice value of the calling one. Its result does not tell which step
-    // failed, so nothing depends on it: a thread that could not enter `SCHED_IDLE` just stays as it is.
+    // `thread_priority` sets the policy of the given thread, and then the nice value of the calling one. Its result does not say which step failed, so it is ignored: a thread that could not enter `SCHED_IDLE` stays as it is.
     let Ok(watchdog_priority) = priority_for_nice(getpriority_process(None).unwrap_or_default())
     else {
         return;
     };
-    let set_policy = |thread: &WatchedThread, is_idle: bool| {
-        let (priority, policy) = if is_idle {
-            (ThreadPriority::Min, ThreadSchedulePolicy::Normal(Idle))
-        } else {
-            (watchdog_priority, thread.policy)
+    let set_policy = |thread: &WatchedThread, change: PolicyChange| {
+        let (priority, policy) = match change {
+            PolicyChange::EnterIdle => (ThreadPriority::Min, ThreadSchedulePolicy::Normal(Idle)),
+            PolicyChange::LeaveIdle => (watchdog_priority, thread.policy),
         };
         let _ = set_thread_priority_and_policy(thread.id, priority, policy);
     };
-    // No polling before there is a thread.
+
+    // Block until the first thread arrives, instead of polling.
     let mut threads: Vec<WatchedThread> = new_threads.recv().into_iter().collect();
-    threads.iter().for_each(|thread| set_policy(thread, true));
+    for thread in &threads {
+        set_policy(thread, PolicyChange::EnterIdle);
+    }
+
     loop {
         match new_threads.recv_timeout(POLL_INTERVAL) {
             Ok(thread) => {
-                set_policy(&thread, true);
+                set_policy(&thread, PolicyChange::EnterIdle);
                 threads.push(thread);
             }
             Err(mpsc::RecvTimeoutError::Timeout) => {
                 for thread in &mut threads {
-                    if let Some(is_idle) = thread
-                        .starvation
-                        .observe(ThreadCpuSample::read(&thread.stat))
-                    {
-                        set_policy(thread, is_idle);
+                    let sample = ThreadCpuSample::read(&thread.stat);
+                    if let Some(change) = thread.starvation.observe(sample) {
+                        set_policy(thread, change);
                     }
                 }
             }
@@ -151,17 +158,17 @@ struct StarvationTracker {
 }
 
 impl StarvationTracker {
-    /// Whether the thread should enter (`true`) or leave `SCHED_IDLE`, if either. One that cannot be sampled counts as starved.
-    fn observe(&mut self, sample: Option<ThreadCpuSample>) -> Option<bool> {
+    /// Returns the policy change that the thread needs, if any. A thread that cannot be sampled counts as starved.
+    fn observe(&mut self, sample: Option<ThreadCpuSample>) -> Option<PolicyChange> {
         let is_starved =
             sample.is_none_or(|current| current.is_runnable && current == self.last_sample);
         self.last_sample = sample.unwrap_or_default();
         if is_starved {
             self.relief_polls_left = RELIEF_POLLS;
-            return Some(false);
+            return Some(PolicyChange::LeaveIdle);
         }
         self.relief_polls_left = self.relief_polls_left.checked_sub(1)?;
-        (self.relief_polls_left == 0).then_some(true)
+        (self.relief_polls_left == 0).then_some(PolicyChange::EnterIdle)
     }
 }
 
@@ -171,17 +178,17 @@ mod tests {
 
     #[test]
     fn only_a_starved_thread_leaves_sched_idle_and_it_returns() {
-        let mut progress = StarvationTracker::default();
+        let mut tracker = StarvationTracker::default();
         let mut observe =
-            |is_runnable, ticks| progress.observe(Some(ThreadCpuSample { is_runnable, ticks }));
+            |is_runnable, ticks| tracker.observe(Some(ThreadCpuSample { is_runnable, ticks }));
         for (is_runnable, ticks) in [(false, 0), (false, 0), (true, 0), (true, 9), (true, 10)] {
             assert_eq!(observe(is_runnable, ticks), None);
         }
-        assert_eq!(observe(true, 10), Some(false));
+        assert_eq!(observe(true, 10), Some(PolicyChange::LeaveIdle));
         assert!((1..RELIEF_POLLS).all(|_| observe(false, 11).is_none()));
-        assert_eq!(observe(false, 11), Some(true));
+        assert_eq!(observe(false, 11), Some(PolicyChange::EnterIdle));
         assert_eq!(observe(false, 11), None);
-        assert_eq!(progress.observe(None), Some(false));
+        assert_eq!(tracker.observe(None), Some(PolicyChange::LeaveIdle));
     }
 
     #[test]

@@ -1,27 +1,25 @@
-//! How much memory the cache of stored values may take.
+//! Determines the size of the cache of stored values.
 
 use std::path::Path;
 
-/// Vault's `cache_size` counts entries; one counts as so many bytes, which makes Vault's default 64 MiB.
+/// Vault's `cache_size` counts entries. At this size per entry, Vault's default comes to 64 MiB.
 const BYTES_PER_ENTRY: u64 = 512;
-/// Without a `cache_size` the cache gets one part in so many of the memory.
+/// Without a `cache_size`, the cache gets the memory divided by this number.
 const MEMORY_DIVISOR: u64 = 20;
 
-/// Bytes for the cache: by the configured number of `entries`, else a share of the machine's memory or of the cgroup's limit.
+/// Returns the cache size in bytes: from the configured number of `entries`, or else a fraction of the machine's memory or of the cgroup's limit.
 pub(crate) fn cache_bytes(entries: Option<u64>) -> u64 {
     if let Some(entries) = entries {
         return entries.saturating_mul(BYTES_PER_ENTRY);
     }
-    let total_memory = rustix::system::sysinfo();
-    let total_memory = total_memory
-        .totalram
-        .saturating_mul(total_memory.mem_unit.into());
+    let system = rustix::system::sysinfo();
+    let total_memory = system.totalram.saturating_mul(system.mem_unit.into());
     let groups = std::fs::read_to_string("/proc/self/cgroup").ok();
     let limit = groups.and_then(|groups| cgroup_limit(Path::new("/sys/fs/cgroup"), &groups));
     limit.map_or(total_memory, |limit| limit.min(total_memory)) / MEMORY_DIVISOR
 }
 
-/// The lowest memory limit of the process's `groups` and those above them. Source: cgroups(7), versions 1 and 2.
+/// Returns the lowest memory limit of the process's cgroups and their ancestors. Source: cgroups(7), versions 1 and 2.
 fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
     let limit_of = |line: &str| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
@@ -33,7 +31,7 @@ fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
         let files = Path::new(group)
             .ancestors()
             .map(|group| root.join(controllers).join(group).join(file));
-        // Without a limit there is no such file, or it says `max`.
+        // Without a limit, the file is missing or contains `max`.
         files
             .filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok())
             .min()

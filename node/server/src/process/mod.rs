@@ -12,10 +12,10 @@ pub(crate) mod systemd;
 
 use std::time::Duration;
 
-/// Vault's clients expect a build date; a reproducible build has none, so it is the release's.
+/// Vault's clients expect a build date. A reproducible build has none, so this is the release date.
 pub(crate) const BUILD_DATE: &str = "2026-11-23T00:00:00Z";
 
-/// `pause` ± 25 %, so that nodes started together do not act in step.
+/// Returns `delay` ± 25%, so that nodes that started together do not act in lockstep.
 pub(crate) fn jittered(delay: Duration) -> Duration {
     delay.mul_f64(rand::random_range(0.75..1.25))
 }

@@ -9,7 +9,8 @@ use super::hostname;
 
 /// Bodies are bounded even where the configuration lifts the limit.
 pub(crate) const MAX_BODY_BYTES: usize = 1 << 30;
-/// Limits of one client listener.
+
+/// The HTTP settings of one client listener.
 pub(crate) fn listener_settings(
     config: &ServerConfig,
     listener: &ListenerConfig,
@@ -28,14 +29,14 @@ pub(crate) fn listener_settings(
     }
 }
 
-/// What all listeners together take: the largest body any of them takes must find room.
+/// The limits that all listeners share. They leave room for the largest body that any listener accepts.
 pub(crate) fn shared_limits(config: &ServerConfig) -> RequestLimits {
     let listeners = config.all_listeners();
     let max_sizes = listeners.map(|listener| listener.max_request_size.unwrap_or(MAX_BODY_BYTES));
     RequestLimits::for_bodies(max_sizes.max().unwrap_or(0))
 }
 
-/// Limits for requests that came in on any node: the widest of this node's listeners.
+/// The settings for requests forwarded by other nodes: the most permissive limits of this node's listeners.
 pub(crate) fn forwarded_settings(config: &ServerConfig, limits: &RequestLimits) -> HttpSettings {
     let narrowest = HttpSettings {
         limits: limits.clone(),
@@ -70,7 +71,7 @@ pub(crate) fn raft_options(config: &ServerConfig, identity: RaftIdentity) -> Raf
     }
 }
 
-/// What the cluster keeps on record about this node.
+/// This node's entry in the cluster's membership.
 pub(crate) fn peer_info(config: &ServerConfig) -> PeerInfo {
     PeerInfo {
         name: config.storage.node_id.clone(),
@@ -85,12 +86,12 @@ pub(crate) fn peer_info(config: &ServerConfig) -> PeerInfo {
     }
 }
 
-/// How clients see the cluster's id.
+/// Formats the cluster ID as clients see it.
 pub fn cluster_uuid(cluster_id: &[u8; 16]) -> String {
     uuid::Uuid::from_bytes(*cluster_id).to_string()
 }
 
-/// The name in the configuration, or one made from the id, the same on every node.
+/// The cluster's name and ID. Without a configured name, one is derived from the ID, so that it is the same on every node.
 pub(crate) fn cluster_identity(config: &ServerConfig, cluster_id: &[u8; 16]) -> ClusterIdentity {
     let id = cluster_uuid(cluster_id);
     let short = id.split('-').next().unwrap_or_default();

@@ -1,9 +1,6 @@
 //! Requests `SCHED_BATCH`, so that a thread that wakes up does not preempt the running one.
 //!
-//! Under load every request wakes some thread: a worker whose socket became readable, the writer of the log. By default the
-//! kernel lets the woken thread interrupt the running one, a worker of this same process or its client, and most of these
-//! switches gain nothing. `SCHED_BATCH` (sched(7)) leaves the share of the processor as it is and turns the interrupting
-//! off: a quarter more reads and a fifth more writes per second on two cores, at the same latency for a single client.
+//! Under load, every request wakes a thread: a worker whose socket became readable, or the log writer. By default the kernel lets the woken thread preempt the running one, which is a worker of this process or its client, and most of these context switches gain nothing. `SCHED_BATCH` (sched(7)) disables that preemption without changing the CPU share. On two cores this gives a quarter more reads and a fifth more writes per second, at the same latency for a single client.
 
 use rustix::process::getpriority_process;
 use thread_priority::{
@@ -12,7 +9,7 @@ use thread_priority::{
     thread_native_id, thread_schedule_policy,
 };
 
-/// Sets the policy of the calling thread and of all that it will start, unless the operator chose another one.
+/// Sets the policy of the calling thread and of all threads that it starts, unless the operator chose another policy.
 pub(crate) fn use_batch_scheduling() {
     if !matches!(
         thread_schedule_policy(),
@@ -27,15 +24,14 @@ pub(crate) fn use_batch_scheduling() {
             .map_err(|error| format!("{error:?}"))
     });
     if let Err(error) = result {
-        // A sandbox may forbid it. The server is slower without and no less right.
+        // A sandbox may forbid it. The server is then slower, but still correct.
         tracing::info!(%error, "SCHED_BATCH could not be set");
     }
 }
 
-/// The priority that leaves a nice value (-20 to 19) as it is: the crate maps 0 to 99 onto those and sets one together with the
-/// policy.
+/// Returns the priority that preserves the nice value `nice` (-20 to 19). `thread_priority` maps priorities 0 to 99 onto nice values, and always sets one together with the policy.
 pub(super) fn priority_for_nice(nice: i32) -> Result<ThreadPriority, String> {
-    // The middle of the values that are mapped there: it calculates with floats.
+    // Take the middle of the priorities that map to `nice`, because the crate computes with floats.
     let from_top = ((nice + 20) * 99 + 49) / 39;
     let value = u8::try_from(99 - from_top.min(99)).map_err(|error| error.to_string())?;
     Ok(ThreadPriority::Crossplatform(

@@ -1,9 +1,8 @@
-//! A directory for data that are not to be kept: `storage "inmem"`, development servers.
+//! A temporary data directory, for `storage "inmem"` and development servers.
 //!
-//! In: nothing. Out: an empty directory in memory (`/dev/shm`) or, if there is no room, among the temporary files. It goes with
-//! its [`ScratchDir`].
+//! The directory is in memory (`/dev/shm`) or, if there is not enough space there, in the system's temporary directory. It is removed when its [`ScratchDir`] is dropped.
 //!
-//! Invariant: a process that uses such a directory holds a lock on it. So the next server can clear away what a killed one has left.
+//! Invariant: a process holds a lock on the directory while it uses it, so the next server can remove the directories that killed servers left behind.
 
 use std::{
     fs,
@@ -14,13 +13,13 @@ use std::{
 };
 
 const SHM_DIR: &str = "/dev/shm";
-/// Containers have 64 MiB there, as a rule, which a server would soon call a full disk.
+/// Containers usually have only 64 MiB in `/dev/shm`, which a server would soon report as a full disk.
 const MIN_SHM_FREE_BYTES: u64 = 1 << 30;
 const PREFIX: &str = "strongroom-";
-/// How often another server may take the new directory for one that was left behind.
+/// Creation is retried, because another server may remove the new directory as abandoned before it is locked.
 const MAX_ATTEMPTS: usize = 10;
 
-/// See the module's description.
+/// A locked temporary directory that is removed on drop.
 #[derive(Debug)]
 pub struct ScratchDir {
     path: PathBuf,
@@ -28,7 +27,7 @@ pub struct ScratchDir {
 }
 
 impl ScratchDir {
-    /// Makes a directory for this user alone.
+    /// Creates a directory that only this user can access.
     pub fn create() -> io::Result<Self> {
         Self::create_in(&choose_parent_dir())
     }
@@ -52,7 +51,7 @@ impl ScratchDir {
         Err(io::Error::other(reason))
     }
 
-    /// Where it is.
+    /// The path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -75,7 +74,7 @@ fn choose_parent_dir() -> PathBuf {
     }
 }
 
-/// Removes the directories of servers that were killed. What cannot be removed is none of our business.
+/// Removes the directories of servers that were killed. Failures are ignored.
 fn remove_abandoned(parent: &Path) {
     let uid = rustix::process::geteuid().as_raw();
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {

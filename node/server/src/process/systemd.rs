@@ -1,6 +1,6 @@
-//! Tells the service manager how the node is doing, for units with `Type=notify` or `Type=notify-reload`.
+//! Reports the node's state to the service manager, for units with `Type=notify` or `Type=notify-reload`.
 //!
-//! As in Vault, ready means that the listeners accept connections, not that the node is unsealed: that may take an operator.
+//! As in Vault, ready means that the listeners accept connections, not that the node is unsealed, which may need an operator.
 //!
 //! Source: sd_notify(3).
 
@@ -15,10 +15,10 @@ use std::{
 
 use sd_notify::NotifyState;
 
-/// A service manager that does not read its socket must not hold the node up.
+/// A service manager that does not read its socket must not block the node.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// After the start, and after a reload.
+/// Reports readiness, after startup and after a reload.
 pub(crate) async fn notify_ready() {
     notify(vec![NotifyState::Ready]).await;
 }
@@ -49,7 +49,7 @@ async fn notify(states: Vec<NotifyState<'static>>) {
     }
 }
 
-/// `sd_notify` takes every name for a path.
+/// Notifies through an abstract socket. `sd_notify` treats every socket name as a path.
 fn notify_abstract(name: &[u8], states: &[NotifyState<'_>]) -> io::Result<()> {
     let lines: Vec<_> = states.iter().map(ToString::to_string).collect();
     let address = SocketAddr::from_abstract_name(name)?;

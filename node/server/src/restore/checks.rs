@@ -27,33 +27,37 @@ use crate::{
     },
 };
 
-/// A snapshot that the members can open.
+/// A snapshot whose keys the members have proved they can open.
 pub(crate) struct CheckedRestore {
-    /// Works by the snapshot's keys.
+    /// A handle that uses the snapshot's seal keys.
     pub(crate) hsm: Hsm,
     /// The snapshot's keyring with the cluster's CA, wrapped.
     pub(crate) keyring: Vec<u8>,
-    /// Hold while the cluster's keyring, which the CA was copied from, and its seal configuration are unchanged.
+    /// Preconditions that hold while the cluster's seal configuration and its keyring, which the CA was copied from, are unchanged.
     pub(crate) conditions: Vec<Op>,
     /// Raft IDs of the members at the time of the proof.
     pub(crate) members: Vec<u64>,
     pub(crate) report: SnapshotReport,
 }
 
-/// Has every member prove that it opens the snapshot as it would be committed now. Only on the leader.
+/// Requires every member to prove that it can open the snapshot as it would be committed now. Runs only on the leader.
 pub(crate) async fn check_in_cluster(
     context: &RestoreContext,
     candidate: &RestoreCandidate,
     force: bool,
 ) -> Result<CheckedRestore, SnapshotError> {
-    let (conditions, current_config, mut cluster_keyring) =
-        current_keys(&context.prover.host, &context.key_store).await?;
+    let CurrentKeys {
+        conditions,
+        config: current_config,
+        keyring: mut cluster_keyring,
+    } = current_keys(&context.prover.host, &context.key_store).await?;
     check_replication(&cluster_keyring, candidate)?;
+
     let wrappings = candidate.wrappings();
     let hsm = match key_proof::prove(&context.prover, &candidate.bundle, &wrappings).await {
         Ok(hsm) => hsm,
         Err(failures) => {
-            // The others are asked all the same: the operator learns of every node at once.
+            // Query the other members anyway, so that the operator learns of all failing nodes at once.
             let request = proof_request(&candidate.bundle, candidate)?;
             let mut members =
                 member_proofs::collect_proofs(&context.cluster, &request, &failures).await;
@@ -75,6 +79,7 @@ pub(crate) async fn check_in_cluster(
             ));
         }
     };
+
     if !force {
         let is_cluster_key = context
             .key_store
@@ -87,6 +92,8 @@ pub(crate) async fn check_in_cluster(
         };
         candidate.check_seal(verifier).await?;
     }
+
+    // The members prove the keyring that would be committed, not the one in the snapshot.
     let revocation = revoke_foreign_secondaries(&mut cluster_keyring, candidate, &hsm).await?;
     let keyring = candidate.wrap_keyring(&hsm, &cluster_keyring).await?;
     let request = proof_request(&candidate.bundle_with_keyring(&keyring), candidate)?;
@@ -99,6 +106,7 @@ pub(crate) async fn check_in_cluster(
     warnings.extend(revocation);
     warnings.extend(key_warning(&candidate.bundle.config, &current_config));
     warnings.extend(seal_warning(&hsm, &candidate.bundle.config));
+
     Ok(CheckedRestore {
         hsm,
         keyring,
@@ -108,7 +116,7 @@ pub(crate) async fn check_in_cluster(
     })
 }
 
-/// The replication state stays with the cluster, so the snapshot must fit it.
+/// A restore keeps the cluster's replication state, so the snapshot must be compatible with it.
 fn check_replication(
     cluster_keyring: &Keyring,
     candidate: &RestoreCandidate,
@@ -119,15 +127,15 @@ fn check_replication(
         )),
         DrMode::Primary if candidate.bundle.config.level() < Feature::Replication.level() => {
             Err(bad_snapshot(
-                "the snapshot's feature level has no DR replication; disable replication first; nothing was changed",
+                "the snapshot's feature level has no DR replication; disable replication first; \
+                 nothing was changed",
             ))
         }
         DrMode::Primary | DrMode::Disabled => Ok(()),
     }
 }
 
-/// A secondary was admitted to the cluster's own data. If the snapshot has another cluster's, removes all secondaries and activation tokens
-/// from `own`, and returns a warning.
+/// A secondary was authorized only for the cluster's own data. If the snapshot comes from another cluster, removes all secondaries and activation tokens from `cluster_keyring`, and returns a warning.
 async fn revoke_foreign_secondaries(
     cluster_keyring: &mut Keyring,
     candidate: &RestoreCandidate,
@@ -135,16 +143,16 @@ async fn revoke_foreign_secondaries(
 ) -> Result<Option<String>, SnapshotError> {
     let mut state = ReplicationState::or_fenced(cluster_keyring);
     let authority = state.authority.as_mut();
-    let Some(authority) =
-        authority.filter(|candidate_authority| !candidate_authority.secondaries.is_empty())
-    else {
+    let Some(authority) = authority.filter(|authority| !authority.secondaries.is_empty()) else {
         return Ok(None);
     };
+
     let restored = candidate.bundle.open(hsm).await;
     let restored = restored.map_err(|error| unavailable(format_chain(&error)))?;
     if restored.has_same_origin(cluster_keyring) {
         return Ok(None);
     }
+
     let revoked: Vec<_> = std::mem::take(&mut authority.secondaries)
         .into_keys()
         .collect();
@@ -152,12 +160,13 @@ async fn revoke_foreign_secondaries(
         .store(cluster_keyring)
         .map_err(|error| unavailable(format_chain(&error)))?;
     Ok(Some(format!(
-        "the snapshot has the data of another cluster, so the restore revokes these DR secondaries: {}",
+        "the snapshot has the data of another cluster, so the restore revokes these DR \
+         secondaries: {}",
         revoked.join(", ")
     )))
 }
 
-/// Has a node that is in no cluster prove that it opens the snapshot. Returns a handle that works by the snapshot's keys.
+/// Requires a node that is in no cluster to prove that it can open the snapshot. Returns a handle that uses the snapshot's seal keys.
 pub(crate) async fn check_on_empty_node(
     prover: &KeyProver,
     candidate: &RestoreCandidate,
@@ -169,11 +178,14 @@ pub(crate) async fn check_on_empty_node(
             failures,
         )]
     };
-    let (bundle, mut warnings) = (&candidate.bundle, Vec::new());
+    let bundle = &candidate.bundle;
+    let mut warnings = Vec::new();
+
     let hsm = match key_proof::prove(prover, bundle, &candidate.wrappings()).await {
         Ok(hsm) => hsm,
         Err(failures) => {
             let rejection = member_proofs::rejection_error(&local_proof(failures));
+            // A restore with data loss needs only the root key, the recovery key and the keyring.
             let Ok(hsm) = key_proof::prove(prover, bundle, &candidate.core_wrappings()).await
             else {
                 return Err(rejection);
@@ -186,13 +198,18 @@ pub(crate) async fn check_on_empty_node(
                     return Err(rejection);
                 };
                 return Err(bad_snapshot(format!(
-                    "{reason}; if that key is lost, -allow-data-loss restores the snapshot with {unreadable_count} unreadable value(s)"
+                    "{reason}; if that key is lost, -allow-data-loss restores the snapshot with \
+                     {unreadable_count} unreadable value(s)"
                 )));
             }
-            warnings.push(format!("{unreadable_count} value(s) are unreadable until their seal key is available again; sys/sealwrap/rewrap lists them"));
+            warnings.push(format!(
+                "{unreadable_count} value(s) are unreadable until their seal key is available \
+                 again; sys/sealwrap/rewrap lists them"
+            ));
             hsm
         }
     };
+
     candidate.check_format(&hsm).await?;
     if !options.force {
         candidate.check_seal(&hsm).await?;
@@ -204,20 +221,34 @@ pub(crate) async fn check_on_empty_node(
     ))
 }
 
-/// Names those of several seals that have not opened their part of the snapshot's active key.
+/// With multiple seals, warns about those that did not open their part of the snapshot's active key.
 fn seal_warning(hsm: &Hsm, config: &SealConfig) -> Option<String> {
     let seals = hsm.unavailable_seals(config).join(", ");
-    (!seals.is_empty()).then(|| format!("these seals did not open the snapshot, so the data depends on the others until `fully_wrapped`: {seals}"))
+    if seals.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "these seals did not open the snapshot, so the data depends on the others until \
+         `fully_wrapped`: {seals}"
+    ))
 }
 
-/// The cluster's seal configuration and keyring, and the conditions that they are unchanged.
+/// The cluster's seal configuration and decrypted keyring.
+struct CurrentKeys {
+    /// Preconditions that hold while both are unchanged.
+    conditions: Vec<Op>,
+    config: SealConfig,
+    keyring: Keyring,
+}
+
 async fn current_keys(
     host: &HostHandle,
     key_store: &KeyStore,
-) -> Result<(Vec<Op>, SealConfig, Keyring), SnapshotError> {
+) -> Result<CurrentKeys, SnapshotError> {
     let _guard = key_store.update_lock.lock().await;
     let state = key_store.raft.state();
-    // Before the keys are read: a change in between fails the conditions.
+
+    // Build the conditions before the keys are read, so that a change in between fails them.
     let mut conditions = Vec::new();
     for name in [SEAL_CONFIG, KEYRING] {
         let stored = state.get_at(state.restores(), &core_key(name));
@@ -229,6 +260,7 @@ async fn current_keys(
             }),
         });
     }
+
     let bundle =
         SealBundle::from_state(&state).map_err(|error| unavailable(format_chain(&error)))?;
     let bundle =
@@ -240,7 +272,11 @@ async fn current_keys(
             format_chain(&error)
         ))
     })?;
-    Ok((conditions, bundle.config, keyring))
+    Ok(CurrentKeys {
+        conditions,
+        config: bundle.config,
+        keyring,
+    })
 }
 
 fn proof_request(
@@ -253,7 +289,7 @@ fn proof_request(
     })
 }
 
-/// Vault's clients recognize a snapshot of another cluster by these words.
+/// Prefixes `rejection` with the words by which Vault's clients recognize a snapshot of another cluster, if that is the likely cause.
 fn mention_other_seal(
     host: &HostHandle,
     candidate: &RestoreCandidate,
@@ -289,7 +325,8 @@ fn key_warning(restored: &SealConfig, current: &SealConfig) -> Option<String> {
     } else if is_shamir {
         "after the restore, nodes need the unseal keys that were valid when the snapshot was taken"
     } else {
-        "after the restore, the cluster depends on the snapshot's seal keys again: repeat any later `operator seal rotate`, and check sys/sealwrap/keys before destroying any key"
+        "after the restore, the cluster depends on the snapshot's seal keys again: repeat any \
+         later `operator seal rotate`, and check sys/sealwrap/keys before destroying any key"
     };
     Some(warning.to_owned())
 }

@@ -1,10 +1,10 @@
 //! One node's proof that it could open a snapshot after a restart.
 //!
-//! In: the snapshot's wrapped keys, and how its values are wrapped. Out: the keys that do not open, by name.
+//! In: the snapshot's wrapped keys, and how its values are wrapped. Out: the names of the keys that cannot be opened.
 //!
 //! Invariants
-//! - The keys that the node serves by are not touched, and no request waits.
-//! - A response holds nothing that was decrypted, and only the root key and the keyring are decrypted, at their own paths.
+//! - The keys that the node serves with are not touched, and no request is blocked.
+//! - A response contains no decrypted data. Only the root key and the keyring are decrypted, each at its own path.
 
 use std::{sync::Arc, time::Duration};
 
@@ -31,47 +31,49 @@ use crate::{
 
 /// Name of the call between members.
 pub(crate) const CALL_NAME: &str = "restore-proof";
-/// How long a proof may take on one node, waiting for an earlier one included.
+/// How long a proof may take on one node, including the wait for an earlier proof.
 pub(crate) const PROOF_TIMEOUT: Duration = Duration::from_secs(60);
 
-const NEEDS_SNAPSHOT_UNSEAL_KEYS: &str = "this node does not have the unseal keys that were valid when the snapshot was taken; provide them with \
-    `operator unseal` within an hour, and restore again";
-const NEEDS_MANUAL_UNSEAL: &str = "it requires unseal keys or break-glass shares that this node has not received for its configuration; \
-    restore into an empty node, which asks for them";
+const NEEDS_SNAPSHOT_UNSEAL_KEYS: &str = "this node does not have the unseal keys that were valid \
+    when the snapshot was taken; provide them with `operator unseal` within an hour, and restore \
+    again";
+const NEEDS_MANUAL_UNSEAL: &str = "it requires unseal keys or break-glass shares that this node \
+    has not received for its configuration; restore into an empty node, which asks for them";
 
-/// What a node needs for a proof, with or without a cluster.
+/// The handles that a node needs for a proof, whether or not it is in a cluster.
 pub(crate) struct KeyProver {
     pub(crate) host: Arc<HostHandle>,
     pub(crate) restorer: Arc<RestoreCoordinator>,
-    /// Cancelled when the node is sealed; `None` if it is sealed already. Only an unsealed node takes a snapshot's unseal keys beside its own.
+    /// Cancelled when the node is sealed; `None` if it is already sealed. Only an unsealed node accepts a snapshot's unseal keys in addition to its own.
     pub(crate) seal_token: Option<CancellationToken>,
 }
 
-/// What the leader sends.
+/// The leader's request for a proof.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct KeyProofRequest {
     /// The JSON of the [`SealBundle`] that would be committed. A string, so that a member can report one that it cannot read.
     pub(crate) bundle: String,
+    /// The ways in which the snapshot's values are wrapped. The member must be able to open each.
     pub(crate) needs: Vec<Wrapping>,
 }
 
-/// What a member responds.
+/// A member's response to a [`KeyProofRequest`].
 #[derive(Serialize, Deserialize)]
 pub(crate) struct KeyProofResponse {
-    /// Empty: it opens everything.
+    /// Empty if the member can open all keys.
     pub(crate) failures: Vec<KeyProofFailure>,
 }
 
-/// Something that a node needs and cannot open.
+/// A key that a node needs and cannot open.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KeyProofFailure {
     /// Names the key and the cause.
     pub(crate) message: String,
-    /// Whether it is an outage.
+    /// Whether the cause is an outage, so that a retry may succeed.
     pub(crate) is_transient: bool,
 }
 
-/// Whether a test has switched the proof off; only the leader's keyring check is left then.
+/// Whether a test has disabled the proof, which leaves only the leader's keyring check.
 pub(crate) fn is_disabled() -> bool {
     is_safeguard_disabled("restore-proof")
 }
@@ -93,7 +95,7 @@ pub(crate) async fn respond(
     })
 }
 
-/// Opens `bundle` and the keys of `needs` as at a cold start. Returns a handle that works by the snapshot's keys.
+/// Opens `bundle` and the keys of `wrappings` as after a restart. Returns a handle that uses the snapshot's seal keys.
 pub(crate) async fn prove(
     prover: &KeyProver,
     bundle: &SealBundle,
@@ -111,7 +113,7 @@ pub(crate) async fn prove(
     proof.unwrap_or_else(|_| Err(vec![keyring_failure(&HsmError::Timeout.into())]))
 }
 
-/// As [`prove`], without a keyring.
+/// Like [`prove`], but without decrypting a keyring.
 pub(crate) async fn open_keys(
     prover: &KeyProver,
     config: &SealConfig,
@@ -134,6 +136,7 @@ async fn open_cold(
         let opened = prover.host.hsm.open_warm(config).await;
         return opened.map_err(|error| vec![keyring_failure(&error.into())]);
     }
+
     let reconnect = |name: &str| isolated_hsm_config(&prover.host, name);
     let failures = match prover
         .host
@@ -144,16 +147,18 @@ async fn open_cold(
         Ok(hsm) => return Ok(hsm),
         Err(failures) => failures,
     };
+
     let is_locked = |failure: &SealKeyFailure| failure.error == HsmError::Locked;
     let accepts_unseal_keys = prover.host.config.seal.needs_unseal_keys()
         && prover
             .seal_token
             .as_ref()
-            .is_some_and(|sealed| !sealed.is_cancelled())
+            .is_some_and(|seal_token| !seal_token.is_cancelled())
         && prover.host.hsm.awaits_break_glass(config).is_none();
     if accepts_unseal_keys && failures.iter().any(is_locked) {
         prover.restorer.unseal_keys.request(config);
     }
+
     let describe = |failure: &SealKeyFailure| KeyProofFailure {
         message: match (is_locked(failure), accepts_unseal_keys) {
             (true, true) => format!("{}: {NEEDS_SNAPSHOT_UNSEAL_KEYS}", failure.key_name()),

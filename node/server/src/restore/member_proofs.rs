@@ -1,4 +1,4 @@
-//! Asks every member for its [proof](super::key_proof), and decides whether a restore may proceed.
+//! Requests a [proof](super::key_proof) from every member, and decides whether a restore may proceed.
 //!
 //! | A member | Without force | With force |
 //! |---|---|---|
@@ -23,30 +23,30 @@ use crate::{
     net::member_call::{self, MemberCallError},
 };
 
-/// Added to a member's own timeout, so that its response arrives first.
+/// Added to a member's own timeout, so that its response arrives before the call times out.
 const NETWORK_MARGIN: Duration = Duration::from_secs(5);
-/// Failures of one node that an error lists.
+/// The most failures per node that an error message lists.
 const MAX_LISTED_FAILURES: usize = 8;
 
-/// The result of one member.
+/// The outcome of one member's proof.
 pub(crate) struct MemberProof {
     pub(crate) raft_id: u64,
     name: String,
     voter: bool,
-    /// The keys that it cannot open.
+    /// The keys that the member cannot open, or why the call failed.
     outcome: Result<Vec<KeyProofFailure>, MemberCallError>,
 }
 
-/// What may stand in for a missing proof.
+/// The conditions under which a restore may proceed without a member's proof.
 #[derive(Clone, Copy)]
 pub(crate) struct MissingProofPolicy {
     pub(crate) force: bool,
-    /// Every value opens by the key that each member needs to start anyway.
+    /// Every value can be decrypted with the key that each member needs at startup anyway.
     pub(crate) needs_only_active_key: bool,
 }
 
 impl MemberProof {
-    /// Of a node that is in no cluster.
+    /// The proof of a node that is in no cluster.
     pub(crate) fn standalone(name: &str, failures: Vec<KeyProofFailure>) -> Self {
         Self {
             raft_id: 0,
@@ -71,7 +71,7 @@ impl MemberProof {
         self.outcome.as_deref().unwrap_or_default()
     }
 
-    /// Why it has given no proof.
+    /// Why the member has provided no proof; `None` if it has.
     fn missing_proof_reason(&self) -> Option<String> {
         let name = &self.name;
         Some(match self.outcome.as_ref().err()? {
@@ -83,7 +83,7 @@ impl MemberProof {
     }
 }
 
-/// Asks all other members, learners included, in parallel. `own`: the failures of this node.
+/// Requests proofs from all other members, including learners, in parallel. `local_failures` is this node's own result.
 pub(crate) async fn collect_proofs(
     cluster: &NodeClusterHandle,
     request: &KeyProofRequest,
@@ -92,7 +92,8 @@ pub(crate) async fn collect_proofs(
     tracing::info!("asking the members whether they can open a snapshot's keys");
     let deadline = Instant::now() + key_proof::PROOF_TIMEOUT + NETWORK_MARGIN;
     let request_proof = |member: RaftMemberStatus| async move {
-        let (forwarder, raft_id) = (&cluster.forwarder, member.raft_id);
+        let forwarder = &cluster.forwarder;
+        let raft_id = member.raft_id;
         let outcome = if raft_id == cluster.raft_id {
             Ok(local_failures.to_vec())
         } else if key_proof::is_disabled() {
@@ -112,7 +113,7 @@ pub(crate) async fn collect_proofs(
     join_all(cluster.raft.status().members.into_iter().map(request_proof)).await
 }
 
-/// Refuses the restore, or returns a warning for each member that has given no proof.
+/// Rejects the restore, or returns a warning for each member that has provided no proof.
 pub(crate) fn evaluate_proofs(
     members: &[MemberProof],
     policy: MissingProofPolicy,
@@ -120,6 +121,7 @@ pub(crate) fn evaluate_proofs(
     if members.iter().any(|proof| !proof.failures().is_empty()) {
         return Err(rejection_error(members));
     }
+
     let is_unreachable =
         |proof: &&MemberProof| matches!(proof.outcome, Err(MemberCallError::Failed(_)));
     let unreachable = || members.iter().filter(is_unreachable);
@@ -131,31 +133,35 @@ pub(crate) fn evaluate_proofs(
             .filter_map(MemberProof::missing_proof_reason)
             .collect();
         let remedy = if has_majority {
-            "the snapshot needs keys other than the cluster's active one (`snapshot inspect` lists them): start or remove such a node, or \
-             use -force to restore without its proof"
+            "the snapshot needs keys other than the cluster's active one (`snapshot inspect` \
+             lists them): start or remove such a node, or use -force to restore without its proof"
         } else {
             "a majority of the voters must respond"
         };
         return Err(unavailable(format!(
-            "every member must prove that it can open the snapshot's keys, so nothing was changed: {}; {remedy}",
+            "every member must prove that it can open the snapshot's keys, so nothing was \
+             changed: {}; {remedy}",
             missing_proofs.join("; ")
         )));
     }
+
+    // A proof may also be missing because the member runs a version without proofs.
     let missing_proofs: Vec<_> = members
         .iter()
         .filter_map(MemberProof::missing_proof_reason)
         .collect();
     if !(missing_proofs.is_empty() || may_skip) {
         return Err(bad_snapshot(format!(
-            "the snapshot needs keys other than the cluster's active one, so nothing was changed: {}; upgrade such a node, or make sure \
-             that it has the keys that `snapshot inspect` lists and use -force",
+            "the snapshot needs keys other than the cluster's active one, so nothing was changed: \
+             {}; upgrade such a node, or make sure that it has the keys that `snapshot inspect` \
+             lists and use -force",
             missing_proofs.join("; ")
         )));
     }
     Ok(missing_proofs)
 }
 
-/// Names each node that cannot open a key, and the key.
+/// Builds an error that names each node that cannot open a key, and the key.
 pub(crate) fn rejection_error(members: &[MemberProof]) -> SnapshotError {
     let failed = || members.iter().filter(|proof| !proof.failures().is_empty());
     let describe = |member: &MemberProof| {
@@ -165,7 +171,8 @@ pub(crate) fn rejection_error(members: &[MemberProof]) -> SnapshotError {
         listed.collect::<Vec<_>>().join("; ")
     };
     let reason = format!(
-        "the snapshot's keys cannot be opened with this HSM or seal configuration, so nothing was changed: {}",
+        "the snapshot's keys cannot be opened with this HSM or seal configuration, so nothing was \
+         changed: {}",
         failed().map(describe).collect::<Vec<_>>().join("; ")
     );
     let has_transient_failure =

@@ -1,17 +1,19 @@
-//! Restoring a snapshot: from an upload of any size to the cluster's new data.
+//! Restores a snapshot: turns an upload of any size into the cluster's new data.
 //!
-//! Steps: (1) the upload is spooled to a file without a name, (2) read to its end and verified, (3) every member proves that it
-//! opens the keys that its rows need ([`checks`]), (4) its rows are staged through the log, (5) step 3 is repeated, since
-//! staging may take long, (6) one command makes them the data of every node.
+//! Steps
+//! 1. The upload is spooled to an unlinked file.
+//! 2. The file is read to its end and verified.
+//! 3. Every member proves that it can open the keys that the snapshot's rows need ([`checks`]).
+//! 4. The rows are staged through the log.
+//! 5. Step 3 is repeated, because staging may take a long time.
+//! 6. One command makes the staged rows the data of every node.
 //!
 //! Invariants
-//! - Before step 6 nothing has changed for anybody; what was staged is forgotten. "Nothing was changed" is said of step 6 only when
-//!   an abort came before it in the log.
-//! - A state with a key that a member reports it cannot open is never committed, whatever is forced.
+//! - Before step 6, no change is visible, and an abort discards the staged rows. A failure of step 6 is reported as "nothing was changed" only if an abort precedes it in the log.
+//! - A state is never committed if a member reports that it cannot open one of its keys, even with force.
 //! - No node is admitted between steps 5 and 6, and step 6 does nothing if the cluster's keyring or seal configuration has changed.
-//! - The cluster stays itself: members, cluster id and CA are those from before. Everything behind the barrier is the
-//!   snapshot's: tokens, mounts, secrets, recovery key.
-//! - Memory does not grow with the snapshot.
+//! - The cluster keeps its members, cluster ID and CA. Everything behind the barrier comes from the snapshot: tokens, mounts, secrets and the recovery key.
+//! - Memory use does not grow with the snapshot.
 
 pub(crate) mod checks;
 pub(crate) mod key_proof;
@@ -44,16 +46,16 @@ use crate::{
     rotation::feature_level::FeatureLevelAgreement,
 };
 
-/// How long the answer waits for this node to serve the new data.
+/// How long the response waits for this node to serve the new data.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause between looks for a restore that was left unfinished.
+/// The delay between two checks for an interrupted restore.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(5);
-/// How long joins that are in progress are waited for.
+/// How long to wait for joins that are in progress.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(15);
 /// Attempts to commit while the cluster's keys change; a CA rotation has three steps.
 const MAX_COMMIT_ATTEMPTS: usize = 5;
 
-/// Carries out a restore on the leader of a running cluster. To be run to its end, whether somebody waits or not.
+/// Executes a restore on the leader of a running cluster. The caller must run it to completion, even if the client disconnects.
 pub(crate) async fn restore(
     context: &RestoreContext,
     upload: BodyStream,
@@ -65,21 +67,25 @@ pub(crate) async fn restore(
         creates_cluster: false,
         ..options
     };
+
     let received = Box::pin(upload::receive(&context.prover, upload, options)).await?;
     let ReceivedUpload::Ready(candidate) = received else {
         return Err(retryable_error("the backup needs unseal keys"));
     };
+
     let checked = check(context, &candidate, force).await;
     if options.verify_only {
         return checked;
     }
     let mut report = checked.inspect_err(|error| tracing::info!(%error, "rejected a restore"))?;
+
     tracing::warn!(
         snapshot = %candidate.verified.meta.id,
         cluster = %candidate.verified.meta.strongroom.cluster_id,
         force,
         "restoring a snapshot: all data will be replaced"
     );
+
     let raft = &context.cluster.raft;
     let restores_before = raft.state().restores();
     let steps = Box::pin(async {
@@ -91,6 +97,7 @@ pub(crate) async fn restore(
     let result = staging::run_or_abort(raft, permit.id, steps).await;
     result.inspect_err(|error| tracing::error!(%error, "the restore failed"))?;
     tracing::warn!(snapshot = %candidate.verified.meta.id, "the snapshot is restored");
+
     let deadline = Instant::now() + READY_TIMEOUT;
     while Instant::now() < deadline && !serves_restored_data(&context.serving, restores_before) {
         tokio::time::sleep(RESTORE_RETRY_DELAY).await;
@@ -98,7 +105,7 @@ pub(crate) async fn restore(
     Ok(report)
 }
 
-/// Step 3.
+/// Step 3: checks that the members support the snapshot's feature level and can open its keys.
 async fn check(
     context: &RestoreContext,
     candidate: &RestoreCandidate,
@@ -110,7 +117,7 @@ async fn check(
     Ok(checked.report)
 }
 
-/// Steps 5 and 6.
+/// Steps 5 and 6: repeats the checks and commits the staged rows. Retries if the cluster's keys change in between.
 async fn commit(
     context: &RestoreContext,
     id: RestoreId,
@@ -120,7 +127,7 @@ async fn commit(
     let raft = &context.cluster.raft;
     let term = raft.role().term;
     for _ in 0..MAX_COMMIT_ATTEMPTS {
-        // An agreement holds the admissions itself.
+        // An agreement already holds the admission lock.
         let agreement = agree_on_level(&context.cluster, candidate).await?;
         let _admission_guard = match &agreement {
             Some(_) => None,
@@ -130,8 +137,10 @@ async fn commit(
                     .map_err(|_| retryable_error("a join is in progress"))?,
             ),
         };
+
         let checked = checks::check_in_cluster(context, candidate, force).await?;
-        let (keyring, proven_members) = (checked.keyring, checked.members);
+        let keyring = checked.keyring;
+        let proven_members = checked.members;
         let may_commit = || {
             let status = raft.status();
             if !status.is_ready_leader || status.term != term {
@@ -140,12 +149,13 @@ async fn commit(
             let has_proven = |member: &strongroom_raft::RaftMemberStatus| {
                 proven_members.contains(&member.raft_id)
             };
-            let have_all_proven = status.members.iter().all(has_proven);
-            have_all_proven
-                .then_some(())
-                .ok_or_else(|| retryable_error("a node has joined during the restore"))
+            if !status.members.iter().all(has_proven) {
+                return Err(retryable_error("a node has joined during the restore"));
+            }
+            Ok(())
         };
-        if staging::commit_staged(
+
+        let is_committed = staging::commit_staged(
             raft,
             id,
             candidate,
@@ -153,8 +163,8 @@ async fn commit(
             checked.conditions,
             may_commit,
         )
-        .await?
-        {
+        .await?;
+        if is_committed {
             return Ok(checked.report);
         }
         tracing::info!("the cluster's keys have changed during the restore; checking again");
@@ -166,7 +176,7 @@ pub(crate) fn retryable_error(reason: &str) -> SnapshotError {
     unavailable(format!("{reason}; nothing was changed, try again"))
 }
 
-/// A restore brings the snapshot's feature level. If that is higher, every member must support it, as for finalizing an upgrade.
+/// A restore also restores the snapshot's feature level. If that is higher than the cluster's, every member must support it, as when an upgrade is finalized.
 async fn agree_on_level<'r>(
     cluster: &'r NodeClusterHandle,
     candidate: &RestoreCandidate,
@@ -194,22 +204,25 @@ fn serves_restored_data(serving: &ServingHandle, restores_before: u64) -> bool {
     state.restores() > restores_before
         && active_core
             .as_ref()
-            .is_some_and(|s| s.matches_state(&state))
+            .is_some_and(|core| core.matches_state(&state))
 }
 
-/// Clears up after a leader that went away in the middle of a restore. Runs as long as the node.
+/// Aborts a staged restore that a former leader left unfinished. Runs for the lifetime of the node.
 pub(crate) async fn clean_up_interrupted_restores(raft: Raft, restorer: Arc<RestoreCoordinator>) {
     loop {
         tokio::time::sleep(jittered(CLEANUP_INTERVAL)).await;
-        let is_leader = raft.watch().borrow().is_ready_leader;
+        if !raft.watch().borrow().is_ready_leader {
+            continue;
+        }
         let restores_before = raft.state().restores();
-        let Some(id) = raft.state().staged_restore().filter(|_| is_leader) else {
+        let Some(id) = raft.state().staged_restore() else {
             continue;
         };
         let local_restore = *restorer.lock_current_restore();
         if local_restore == Some(id) {
             continue;
         }
+
         match raft
             .end_restore(id, restores_before, Instant::now() + RESTORE_STEP_TIMEOUT)
             .await

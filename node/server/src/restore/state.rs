@@ -1,4 +1,4 @@
-//! What a restore uses in a running cluster.
+//! The handles that a restore uses in a running cluster.
 
 use std::sync::Arc;
 

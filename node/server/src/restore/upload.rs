@@ -1,8 +1,8 @@
-//! Turns an upload into the candidate of a restore. A snapshot is one already; a backup chain is authenticated and merged.
+//! Turns an upload into a restore candidate. A snapshot only needs to be verified; a backup chain is authenticated and merged.
 //!
 //! Invariants
-//! - Unless forced, no change is applied whose seal key only its own file vouches for; see [`TrustedSealKeys`].
-//! - The seal keys are opened once, as for a snapshot's proof: no key is created, and a failure ends the restore.
+//! - Unless the restore is forced, no change is applied if only its own file vouches for its seal key; see [`TrustedSealKeys`].
+//! - The seal keys are opened once, as for a snapshot's proof: no key is created, and a failure aborts the restore.
 
 use std::{fs::File, io, os::unix::fs::FileExt as _};
 
@@ -28,7 +28,7 @@ use crate::cluster::{
 /// The result of [`receive`].
 pub(crate) enum ReceivedUpload {
     Ready(Box<RestoreCandidate>),
-    /// An empty node needs unseal keys to decrypt the chain. Holds the base with the chain's seal configuration: not to be restored.
+    /// An empty node needs unseal keys to decrypt the chain. Holds the base with the chain's seal configuration, which must not be restored.
     NeedsUnsealKeys(Box<RestoreCandidate>),
 }
 
@@ -51,8 +51,8 @@ fn is_only_rekeyed(old: &SealConfig, new: &SealConfig) -> bool {
         .is_some_and(|key| key.seals() == ["shamir/shamir"]);
     is_shamir
         && new.keys().iter().all(|key| {
-            let mut old_key = old.keys().iter();
-            old_key.any(|old_key| old_key.version == key.version && is_same_key(old_key, key))
+            let mut old_keys = old.keys().iter();
+            old_keys.any(|old_key| old_key.version == key.version && is_same_key(old_key, key))
         })
 }
 
@@ -69,15 +69,17 @@ pub(crate) async fn receive(
         let verified = run_blocking(move || RestoreCandidate::verify(file).map(Box::new));
         return verified.await.map(ReceivedUpload::Ready);
     }
+
     let disk = Disk {
         dir: storage.path.clone(),
         reserve: storage.disk_reserve_bytes,
     };
     let mut chain = run_blocking(move || Chain::verify(&file, disk).map(Box::new)).await?;
+
     let is_locked = |config: &SealConfig| {
         options.creates_cluster && prover.host.hsm.health_for(Some(config)) == SealHealth::Locked
     };
-    // A point before a rekey needs the old unseal keys, and the node holds one set at a time.
+    // A point in time before a rekey needs the old unseal keys, and the node holds only one set at a time.
     let old = &chain.base.bundle.config;
     if is_locked(&chain.seal) && is_only_rekeyed(old, &chain.seal) && !is_locked(old) {
         chain.seal = old.clone();
@@ -87,10 +89,12 @@ pub(crate) async fn receive(
         base.bundle.config = seal;
         return Ok(ReceivedUpload::NeedsUnsealKeys(Box::new(base)));
     }
+
     let replayed = Box::pin(replay_chain(prover, chain, options)).await;
     replayed.map(ReceivedUpload::Ready)
 }
 
+/// Authenticates and decrypts the chain's change files, and applies them to its base in order.
 async fn replay_chain(
     prover: &KeyProver,
     mut chain: Box<Chain>,
@@ -104,9 +108,10 @@ async fn replay_chain(
         trusted_keys: Vec::new(),
     };
     trust.add_keys_of(&chain.base.bundle.config);
+
     if !options.force {
         let sealed = &chain.base.verified.sealed;
-        // Not by `trust` alone: the base's own configuration must not vouch for it in a running cluster.
+        // `trust` alone is not enough: in a running cluster, the base's own configuration must not vouch for the base.
         let verifier = match trust.cluster_hsm {
             Some(cluster_hsm) if !cluster_hsm.shares_keys_of(&hsm, sealed) => cluster_hsm,
             None if !trust.accepts(sealed) => return Err(SnapshotError::OtherSeal),
@@ -114,6 +119,7 @@ async fn replay_chain(
         };
         Box::pin(chain.base.check_seal(verifier)).await?;
     }
+
     let wrapper = SealWrapper::new(hsm.clone());
     loop {
         let batch;
@@ -121,11 +127,13 @@ async fn replay_chain(
         if batch.is_empty() {
             break;
         }
+
         let mut decryptions = Vec::new();
         for (_, file) in &batch {
             decryptions.push(file.open(&wrapper));
         }
         let decrypted = futures_util::future::join_all(decryptions).await;
+
         let mut files = Vec::new();
         for ((file_number, file), changes) in batch.into_iter().zip(decrypted) {
             let subject = position(file_number, &file.header);
@@ -133,12 +141,14 @@ async fn replay_chain(
             if !options.force && !trust.accepts(file.sealed()) {
                 return Err(refused(
                     &subject,
-                    "neither this cluster, the base nor an earlier file lists its seal key, so it may be forged; if you trust the backup's storage, use -force",
+                    "neither this cluster, the base nor an earlier file lists its seal key, so it \
+                     may be forged; if you trust the backup's storage, use -force",
                 ));
             }
             trust.add_keys_of(&file.header.seal);
             files.push((file.header, changes));
         }
+
         chain = run_blocking(move || {
             for (header, changes) in &files {
                 chain.apply(header, changes)?;
@@ -150,7 +160,7 @@ async fn replay_chain(
     run_blocking(move || chain.into_candidate().map(Box::new)).await
 }
 
-/// A handle that opens all change files, and the base's checksums unless the restore is forced.
+/// Returns a handle that can decrypt all change files and, unless the restore is forced, the base's checksums.
 async fn open_keys(prover: &KeyProver, chain: &Chain, force: bool) -> Result<Hsm, SnapshotError> {
     let mut wrappings: Vec<Wrapping> = chain.wrappings.iter().copied().collect();
     if !force {
@@ -188,11 +198,11 @@ fn decrypt_error(subject: &str, error: &io::Error) -> SnapshotError {
     }
 }
 
-/// Which seal keys may authenticate a file. Whoever can write to the backup's storage can choose `config`.
+/// Decides which seal keys may authenticate a file. Anyone who can write to the backup's storage controls `config`.
 struct TrustedSealKeys<'a> {
-    /// The running cluster's handle.
+    /// The running cluster's handle; `None` on an empty node.
     cluster_hsm: Option<&'a Hsm>,
-    /// Works by `config`.
+    /// A handle that uses the keys of `config`.
     hsm: &'a Hsm,
     config: SealConfig,
     /// The keys that the base and the authenticated headers list.
@@ -208,6 +218,7 @@ impl TrustedSealKeys<'_> {
         }
     }
 
+    /// Whether `sealed` is wrapped by a key that may authenticate a file.
     fn accepts(&self, sealed: &[u8]) -> bool {
         let version = wrapped_by(sealed);
         let mut keys = self.config.keys().iter();
@@ -225,7 +236,7 @@ impl TrustedSealKeys<'_> {
         // A key can be prepared and activated within one file, which it then wraps.
         match self.cluster_hsm {
             Some(cluster_hsm) => cluster_hsm.shares_keys_of(self.hsm, sealed),
-            // As for a snapshot, the node's configured seal is the authority, unless a public key is enough to encrypt for it.
+            // As for a snapshot, the node's configured seal is trusted, unless a public key is enough to encrypt for it.
             None => key
                 .parts()
                 .all(|part| part.mechanism != Mechanism::RsaOaep || part.hmac_label.is_some()),
@@ -233,7 +244,7 @@ impl TrustedSealKeys<'_> {
     }
 }
 
-/// A rekey or a migration changes how a key outside an HSM is stored, but not its fingerprint.
+/// Whether both describe the same key. A rekey or a migration changes how a key outside an HSM is stored, but not its fingerprint.
 fn is_same_key(trusted: &SealKey, part: &SealKey) -> bool {
     let is_same_object = trusted.kept.is_none()
         && trusted.seal_name() == part.seal_name()

@@ -1,9 +1,11 @@
-//! Replacing the cluster's CA while nodes talk to one another.
+//! Rotates the cluster CA without interrupting the traffic between nodes.
 //!
-//! Steps, each a new keyring in the log, taken when every member works by the one before: (1) the new CA is trusted beside the old one; (2) it
-//! signs the nodes' certificates, and the old one is still trusted; (3) the old one is forgotten. Members say by which CAs they work.
+//! Each step commits a new keyring, once every member has confirmed that it uses the previous one:
+//! 1. The new CA is trusted in addition to the old one.
+//! 2. The new CA signs the nodes' certificates, and the old one is still trusted.
+//! 3. The old CA is removed.
 //!
-//! Invariant: at every moment each member trusts whatever any other one shows. One that is away holds the next step up, not the cluster.
+//! Invariant: every member trusts the certificate of every other member at all times. An unavailable member blocks the next step, but not the cluster.
 
 use std::{
     sync::Arc,
@@ -16,21 +18,21 @@ use strongroom_core::{
     storage::{Batch, Layer, ReadSetGuard, StorageError},
 };
 
-use super as rotation;
+use super::{change_keyring, change_keyring_with_retry, fatal_error};
 use crate::{
     handles::{ActiveCore, KeyStore, NodeClusterHandle, ServingHandle},
     net::cluster_tls,
     process::jittered,
 };
 
-/// How often a change of the cluster CA is polled for its next step.
+/// How often a rotation checks whether it can take its next step.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// For one step through the log.
+/// How long one step may take to commit.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Where each member says by which CAs it works, by its Raft id.
+/// Where each member stores the digest of the CAs that it uses, under its Raft ID.
 const CA_DIGEST_FOLDER: &str = "sys/cluster-ca";
 
-/// Has every node trust a new CA, which takes over by itself; see [`strongroom_core::ports::NodeKeyManagement::rotate_cluster_ca`].
+/// Adds a new CA for every node to trust; [`run`] takes the remaining steps. See [`strongroom_core::ports::NodeKeyManagement::rotate_cluster_ca`].
 pub(crate) async fn begin_rotation(
     cluster: &NodeClusterHandle,
     key_store: &KeyStore,
@@ -39,17 +41,17 @@ pub(crate) async fn begin_rotation(
     deadline: Instant,
 ) -> Result<(), StorageError> {
     let ca = cluster_tls::generate_ca(&cluster.id);
-    let ca = ca.map_err(|error| rotation::fatal_error(&error))?;
+    let ca = ca.map_err(|error| fatal_error(&error))?;
     let change = |keyring: &mut strongroom_seal::keyring::Keyring| {
         keyring.prepare_ca(&ca.certificate, &ca.key);
         Ok(())
     };
-    rotation::change_keyring_with_retry(key_store, serving, request_id, deadline, change).await?;
+    change_keyring_with_retry(key_store, serving, request_id, deadline, change).await?;
     tracing::info!("rotating the cluster CA");
     Ok(())
 }
 
-/// Takes part in a change of the CA, and leads it while this node leads. Runs as long as the node.
+/// Takes part in CA rotations, and drives them while this node leads. Runs for the lifetime of the node.
 pub(crate) async fn run(
     cluster: Arc<NodeClusterHandle>,
     key_store: Arc<KeyStore>,
@@ -59,14 +61,18 @@ pub(crate) async fn run(
     loop {
         tokio::time::sleep(jittered(POLL_INTERVAL)).await;
         let (digest, is_rotating) = key_store.identity.ca_state();
-        let Some(active_core) = serving.active_core().filter(|_| is_rotating) else {
+        if !is_rotating {
+            continue;
+        }
+        let Some(active_core) = serving.active_core() else {
             continue;
         };
+
         let reason = match advance(&cluster, &key_store, &active_core, &digest).await {
             Ok(waits_for) => waits_for,
             Err(error) => format_chain(&error),
         };
-        // Once per cause, or it fills the log.
+        // Log each cause once, so that it does not flood the log.
         if reason != last_reason && !reason.is_empty() {
             tracing::info!("rotating the cluster CA: {reason}");
         }
@@ -74,7 +80,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Takes the next step, if it is time; what it waits for, or nothing.
+/// Confirms this node's CAs and, on the leader, takes the next step once all members have confirmed. Returns what the step is waiting for, or an empty string.
 async fn advance(
     cluster: &NodeClusterHandle,
     key_store: &KeyStore,
@@ -88,16 +94,18 @@ async fn advance(
         let stored = storage.get(&path, Layer::Barrier).await?;
         Ok::<_, StorageError>(stored.is_some_and(|stored| *stored.value == digest.as_bytes()))
     };
+
     if !has_confirmed(cluster.raft_id).await? {
         let mut batch = Batch::default();
         let path = format!("{CA_DIGEST_FOLDER}/{}", cluster.raft_id);
         batch.put(path, digest.as_bytes().to_vec(), Layer::Barrier);
-        // From any node.
+        // With a read-set guard, any node can commit this, not only the leader.
         let guarded_storage = storage.guarded(Arc::new(ReadSetGuard::new(Vec::new())));
         guarded_storage
             .commit(batch, &RequestId::random(), deadline)
             .await?;
     }
+
     if !cluster.raft.watch().borrow().is_ready_leader {
         return Ok(String::new());
     }
@@ -113,10 +121,11 @@ async fn advance(
             unconfirmed.join(", ")
         ));
     }
+
     let change = |keyring: &mut strongroom_seal::keyring::Keyring| {
         keyring.advance_ca();
         Ok(())
     };
-    rotation::change_keyring(key_store, &RequestId::random(), deadline, change).await?;
+    change_keyring(key_store, &RequestId::random(), deadline, change).await?;
     Ok(String::new())
 }

@@ -1,4 +1,4 @@
-//! Before a value that the leader cannot read is deleted: whether another member may still read it.
+//! Checks whether another member may still be able to read a value, before the leader deletes it as unreadable.
 
 use std::time::Instant;
 
@@ -12,7 +12,7 @@ use crate::{handles::NodeClusterHandle, keys::core_rows::error_text, net::member
 /// The name of the call between members.
 pub(crate) const CALL_NAME: &str = "stored-value";
 
-/// SHA-256 of a node's copy of a value, and whether the node certainly lacks its seal key.
+/// The SHA-256 of a node's copy of a value, and whether the node certainly lacks its seal key. Sent between members as a JSON array.
 type StoredValueReport = (Vec<u8>, bool);
 
 /// This node's report on the value under the stored `key`.
@@ -56,6 +56,7 @@ pub(crate) async fn confirm_unreadable(
             Ok(_) => Ok(()),
         }
     };
+
     let members = cluster.raft.status().members.into_iter();
     let others = members.filter(|member| member.raft_id != cluster.raft_id);
     join_all(others.map(check_member))

@@ -1,10 +1,10 @@
-//! Decides when a failure of a background task is worth a line in the log.
+//! Decides when a failure of a background task is logged.
 //!
-//! These tasks write through the leader, so every election fails one of their attempts. That is nothing for an operator to look at.
+//! These tasks write through the leader, so every election fails one of their attempts. Such a failure needs no operator's attention.
 
 use std::time::{Duration, Instant};
 
-/// Longer than an election takes.
+/// How long attempts must keep failing before a failure is logged. Longer than an election takes.
 const REPORT_DELAY: Duration = Duration::from_secs(10);
 
 /// The failures of one task since its last success.
@@ -15,7 +15,7 @@ pub(crate) struct FailureLog {
 }
 
 impl FailureLog {
-    /// Takes the outcome of an attempt. Returns its failure once per cause, and only when attempts have failed for [`REPORT_DELAY`].
+    /// Records the outcome of an attempt. Returns its failure once per cause, and only after attempts have failed for [`REPORT_DELAY`].
     pub(crate) fn failure_to_report(
         &mut self,
         failure: Option<String>,
@@ -41,7 +41,8 @@ mod tests {
 
     #[test]
     fn only_what_lasts_is_reported_and_each_cause_once() {
-        let (mut setback, start) = (FailureLog::default(), Instant::now());
+        let mut failure_log = FailureLog::default();
+        let start = Instant::now();
         for (second, failure, reported) in [
             (0, Some("no leader"), None),
             (2, None, None),
@@ -52,7 +53,7 @@ mod tests {
         ] {
             let now = start + Duration::from_secs(second);
             assert_eq!(
-                setback.failure_to_report(failure.map(str::to_owned), now),
+                failure_log.failure_to_report(failure.map(str::to_owned), now),
                 reported,
                 "{second}"
             );

@@ -3,7 +3,7 @@
 //! The level is a field of the seal configuration; each node [follows](crate::tasks::feature_level) it from there.
 //!
 //! Invariants
-//! - It rises only if every member, learners included, has just reported that it supports the new level.
+//! - The level rises only if every member, including learners, has just reported that it supports the new level.
 //! - No node is admitted between that report and the commit ([`NodeClusterHandle::admission_lock`]).
 
 use std::time::{Duration, Instant};
@@ -17,13 +17,13 @@ use tokio::sync::RwLockWriteGuard;
 
 use crate::{handles::NodeClusterHandle, keys::core_rows::CoreRows};
 
-/// How long the response waits for every member to record the new level, and how often they are asked.
+/// How long the response waits for every member to record the new level.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 const CONFIRMATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long joins that are in progress are waited for.
+/// How long to wait for joins that are in progress.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The active level, and what every member reports now. Works on any node.
+/// Returns the active level and the levels that each member currently reports. Works on any node.
 pub(crate) async fn status(raft: &Raft) -> Result<FeatureLevels, ClusterError> {
     let config = CoreRows::read(raft).and_then(|rows| rows.config());
     let active = config.map_err(ClusterError::Unavailable)?.level();
@@ -56,7 +56,7 @@ pub(crate) struct FeatureLevelAgreement<'r> {
 }
 
 impl<'r> FeatureLevelAgreement<'r> {
-    /// Asks every member whether it supports `level`. Only on the leader.
+    /// Checks that every member supports `level`. Runs only on the leader.
     pub(crate) async fn reach(
         cluster: &'r NodeClusterHandle,
         level: u32,
@@ -79,15 +79,17 @@ impl<'r> FeatureLevelAgreement<'r> {
         Ok(agreement)
     }
 
-    /// Fails if another node has led since: it may have admitted any version.
+    /// Fails if another node has led in the meantime, because it may have admitted a node of any version.
     pub(crate) fn ensure_still_leader(&self) -> Result<(), ClusterError> {
         let role = self.raft.role();
-        let still_leads = role.is_ready_leader && role.term == self.term;
-        still_leads.then_some(()).ok_or(ClusterError::NotLeader)
+        if !role.is_ready_leader || role.term != self.term {
+            return Err(ClusterError::NotLeader);
+        }
+        Ok(())
     }
 }
 
-/// Raises the level to `level`; succeeds without a change if it is there already.
+/// Raises the feature level to `level`. Succeeds without a change if that level is already active.
 pub(crate) async fn raise(
     cluster: &NodeClusterHandle,
     level: u32,
@@ -104,18 +106,21 @@ pub(crate) async fn raise(
     if level == active {
         return status(&cluster.raft).await;
     }
+
     let agreement = FeatureLevelAgreement::reach(cluster, level).await?;
     if let Err(reason) = rows
         .put_config(&cluster.raft, &config.at_level(level))
         .await
     {
-        // The new leader finds the level raised, or raises it.
+        // After a leadership change, the new leader either finds the level raised or raises it.
         agreement.ensure_still_leader()?;
         return Err(ClusterError::Unavailable(reason));
     }
     drop(agreement);
     fail_point("feature-level-raised");
     tracing::info!(from = active, to = level, "the feature level was raised");
+
+    // Wait for the members to record the level, for at most half of the remaining time.
     let timeout = CONFIRMATION_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2);
     let confirm_deadline = Instant::now() + timeout;
     loop {

@@ -1,12 +1,11 @@
 //! Decides for each physical key whether it may be destroyed.
 //!
-//! In: the seal configuration, the counts of the last rewrap, a report of every member. Out: the keys, with the reasons against each.
+//! In: the seal configuration, the counts of the last rewrap, and every member's report. Out: the keys, each with the reasons to keep it.
 //!
 //! Invariants
-//! - Whatever is unknown is a reason against every key.
-//! - The answer holds for one state of the cluster: keys, restores and members are read again after the members have reported.
-//! - An old version of the seal key gains no values, since every write is conditional on the keyring. So a count of zero stays true
-//!   through leader changes and writes in flight, until a restore.
+//! - Anything unknown is a reason to keep every key.
+//! - The result holds for one state of the cluster: keys, restores and members are read again after the members have reported.
+//! - An old version of the seal key gains no values, because every write is conditional on the keyring. So a count of zero stays true through leader changes and writes in flight, until a restore.
 
 use std::{path::Path, time::Instant};
 
@@ -41,7 +40,7 @@ use crate::{
     net::member_call::MemberCallError,
 };
 
-/// Snapshots that one reason names.
+/// The most snapshots that one reason lists.
 const MAX_LISTED_SNAPSHOTS: usize = 3;
 
 /// See [`strongroom_core::ports::NodeKeyManagement::physical_keys`].
@@ -56,10 +55,11 @@ pub(crate) async fn physical_keys(
         .ok_or(StoreError::Superseded)?;
     let view = ClusterKeyView::read(&reporter.cluster.raft).await?;
     let history = key_history::load(active_core.core.storage()).await?;
+
     let build_inventory =
         |members: &[MemberKeyReport]| PhysicalKeyInventory::new(&view, &history, counts, members);
     let mut inventory = build_inventory(&[]);
-    // Snapshots are read and the HSMs are tried only if there is a key to decide about.
+    // Members read their snapshots and test their HSMs only if there is a retired key to decide on.
     if !inventory.has_retired_key() {
         let members = reporter.collect_basic_reports().await;
         inventory = build_inventory(&members);
@@ -79,7 +79,7 @@ pub(crate) async fn physical_keys(
     Ok(inventory.finish())
 }
 
-/// The replicated facts that an answer rests on.
+/// The replicated state that an inventory is based on.
 #[derive(PartialEq)]
 struct ClusterKeyView {
     config: SealConfig,
@@ -96,7 +96,8 @@ struct ClusterKeyView {
 impl ClusterKeyView {
     async fn read(raft: &Raft) -> Result<Self, StoreError> {
         let state = raft.state();
-        let (is_restoring, restores) = (state.staged_restore().is_some(), state.restores());
+        let is_restoring = state.staged_restore().is_some();
+        let restores = state.restores();
         let rows = CoreRows::read(raft).map_err(StoreError::Fatal)?;
         let index = raft.mod_index(&core_key(SEAL_CONFIG)).await;
         let core = [ROOT_KEY, RECOVERY_KEY, KEYRING].into_iter();
@@ -115,10 +116,10 @@ impl ClusterKeyView {
     }
 }
 
-/// One physical key.
+/// One physical key, and the reasons to keep it.
 struct InventoryEntry {
     name: PhysicalKeyName,
-    /// All seals that have used it.
+    /// The names of all seals that have used the key.
     seals: Vec<String>,
     state: PhysicalKeyState,
     version: Option<u32>,
@@ -128,7 +129,7 @@ struct InventoryEntry {
 
 struct PhysicalKeyInventory {
     entries: Vec<InventoryEntry>,
-    /// Reasons against every key.
+    /// Reasons to keep every key.
     global_keep_reasons: Vec<KeyRetentionReason>,
 }
 
@@ -143,6 +144,7 @@ impl PhysicalKeyInventory {
             entries: Vec::new(),
             global_keep_reasons: Vec::new(),
         };
+
         inventory.add_recorded_keys(view);
         for name in history {
             inventory.upsert(name, |_| {});
@@ -152,10 +154,12 @@ impl PhysicalKeyInventory {
             let message = "a snapshot is being restored, and may need this key";
             inventory.add_global_keep_reason(ReasonCode::RestoreInProgress, message.to_owned());
         }
+
         for member in members {
             inventory.add_member(view, counts, member);
         }
-        // Last: a stanza protects every key of its label, whichever member has mentioned it.
+
+        // Stanzas come last: a stanza protects every key with its label, whichever member reported that key.
         for MemberKeyReport { name, report } in members {
             for stanza in report.iter().flat_map(|report| &report.configured) {
                 inventory.add_stanza(&view.config, name, stanza);
@@ -164,7 +168,7 @@ impl PhysicalKeyInventory {
         inventory
     }
 
-    /// The entry of `name`, which is created as a retired key.
+    /// Applies `update` to the entry for `name`. A missing entry is first created as a retired key.
     fn upsert(&mut self, name: &PhysicalKeyName, update: impl FnOnce(&mut InventoryEntry)) {
         let mut entries = self.entries.iter_mut();
         if let Some(entry) = entries.find(|entry| entry.name.is_same_key(name)) {
@@ -212,20 +216,23 @@ impl PhysicalKeyInventory {
             for (name, state) in former.chain(present.map(|name| (name, state))) {
                 self.upsert(&name, |entry| {
                     if (state, Some(part.version)) > (entry.state, entry.version) {
-                        (entry.state, entry.version) = (state, Some(part.version));
-                        // One label and ID may serve a key and its HMAC key; the key comes first.
+                        entry.state = state;
+                        entry.version = Some(part.version);
+                        // A key and its HMAC key may share a label and ID; the key comes first and names the entry.
                         entry.name = name.clone();
                     }
                 });
             }
         }
-        // An intent does not say which key or version its cloud will use.
+
+        // An intent does not say which key or key version the cloud KMS will use.
         for entry in &mut self.entries {
             if view.intent.is_some() && entry.name.is_in_cloud() {
                 let message = "a new seal key is being created, and may be encrypted with this key";
                 entry.add_keep_reason(ReasonCode::Prepared, message.to_owned());
             }
         }
+
         let current_shares_id = config.rekeys().to_string();
         for entry in &mut self.entries {
             if entry.name.is_unseal_key() && entry.name.id == current_shares_id {
@@ -239,8 +246,13 @@ impl PhysicalKeyInventory {
         let config = &view.config;
         let active = config.active().map_or(0, |key| key.version);
         let are_current = (counts.keys.seal_key, counts.keys.restores) == (active, view.restores);
+
         for key in config.keys() {
-            let count = counts.of_version(key.version).filter(|_| are_current);
+            let count = if are_current {
+                counts.of_version(key.version)
+            } else {
+                None
+            };
             let is_core = view.core_versions.contains(&key.version);
             let needed = config.keys_of_version(key.version);
             let is_needed = |entry: &&mut InventoryEntry| {
@@ -254,21 +266,25 @@ impl PhysicalKeyInventory {
                 }
             }
         }
+
         for entry in &mut self.entries {
             match entry.value_count {
                 Some(0) => {}
                 Some(values) => {
                     let message = format!(
-                        "{values} stored value(s) need it and could not be re-encrypted; `unreadable` in sys/sealwrap/rewrap lists them"
+                        "{values} stored value(s) need it and could not be re-encrypted; \
+                         `unreadable` in sys/sealwrap/rewrap lists them"
                     );
                     entry.add_keep_reason(ReasonCode::Values, message);
                 }
                 None if counts.unreadable > 0 => {
-                    let message = "some stored values could not be re-encrypted and may need it; `unreadable` in sys/sealwrap/rewrap lists them";
+                    let message = "some stored values could not be re-encrypted and may need it; \
+                        `unreadable` in sys/sealwrap/rewrap lists them";
                     entry.add_keep_reason(ReasonCode::ValuesUnknown, message.to_owned());
                 }
                 None => {
-                    let message = "the rewrap has not finished, so stored values may need it; sys/sealwrap/rewrap shows the progress";
+                    let message = "the rewrap has not finished, so stored values may need it; \
+                        sys/sealwrap/rewrap shows the progress";
                     entry.add_keep_reason(ReasonCode::ValuesUnknown, message.to_owned());
                 }
             }
@@ -292,16 +308,22 @@ impl PhysicalKeyInventory {
             }
             Err(MemberCallError::Unsupported) => self.add_global_keep_reason(
                 ReasonCode::NodeUnsupported,
-                format!("{name} runs an older version, which cannot report what it needs; upgrade it"),
+                format!(
+                    "{name} runs an older version, which cannot report what it needs; upgrade \
+                    it"
+                ),
             ),
             Err(MemberCallError::Failed(reason)) => self.add_global_keep_reason(
                 ReasonCode::NodeUnreachable,
-                format!("{name} did not report what it needs ({reason}); start and unseal it, or remove it from the cluster"),
+                format!(
+                    "{name} did not report what it needs ({reason}); start and unseal it, or \
+                    remove it from the cluster"
+                ),
             ),
         }
     }
 
-    /// A node that is behind may start from any keys between those in its file and the current ones.
+    /// Keeps every key if `node` is behind: it may restart with any keys between those in its file and the current ones.
     fn add_stored_keys(&mut self, view: &ClusterKeyView, node: &str, report: &KeyReport) {
         let stored = report.stored.as_ref();
         for name in stored.iter().flat_map(|stored| &stored.keys) {
@@ -316,7 +338,8 @@ impl PhysicalKeyInventory {
             .is_none_or(|details| details.has_caught_up);
         if !(has_keys && has_data) {
             let message = format!(
-                "{node} has not stored the current keys and data yet, and may need this key after a restart"
+                "{node} has not stored the current keys and data yet, and may need this key after \
+                 a restart"
             );
             self.add_global_keep_reason(ReasonCode::NodeBehind, message);
         }
@@ -333,7 +356,7 @@ impl PhysicalKeyInventory {
         }
     }
 
-    /// `settled`: a snapshot of this log index or a later one needs no more than the stored values do.
+    /// Keeps the keys that `node`'s snapshots need. A snapshot at `settled_index` or later needs no keys beyond those of the stored values.
     fn add_snapshots(&mut self, node: &str, details: &KeyReportDetails, settled_index: u64) {
         if details
             .writing_since
@@ -346,14 +369,17 @@ impl PhysicalKeyInventory {
             let message = format!("the scheduled snapshots on {node} may need this key: {message}");
             self.add_global_keep_reason(ReasonCode::SnapshotUnknown, message);
         }
+
         let files = details.snapshots.iter();
         let unreadable = files.filter_map(|file| Some((&file.path, file.error.as_ref()?)));
         for (path, message) in unreadable.take(MAX_LISTED_SNAPSHOTS) {
             let message = format!(
-                "the scheduled snapshot {path} on {node} cannot be read ({message}); repair or delete it"
+                "the scheduled snapshot {path} on {node} cannot be read ({message}); repair or \
+                 delete it"
             );
             self.add_global_keep_reason(ReasonCode::SnapshotUnknown, message);
         }
+
         for name in details.snapshots.iter().flat_map(|file| &file.keys) {
             self.upsert(name, |_| {});
         }
@@ -368,7 +394,7 @@ impl PhysicalKeyInventory {
         }
     }
 
-    /// `settled`: changes after this log index need no more than the stored values do.
+    /// Keeps the keys that `node`'s backup chains need. Changes after `settled_index` need no keys beyond those of the stored values.
     fn add_backups(&mut self, node: &str, details: &KeyReportDetails, settled_index: u64) {
         if details
             .backups_through
@@ -382,14 +408,17 @@ impl PhysicalKeyInventory {
             let message = format!("the backups on {node} may need this key: {message}");
             self.add_global_keep_reason(ReasonCode::SnapshotUnknown, message);
         }
+
         let chains = details.backups.iter();
         let unreadable = chains.filter_map(|chain| Some((&chain.path, chain.error.as_ref()?)));
         for (path, message) in unreadable.take(MAX_LISTED_SNAPSHOTS) {
             let message = format!(
-                "the backup chain of {path} on {node} cannot be read ({message}); repair or delete it"
+                "the backup chain of {path} on {node} cannot be read ({message}); repair or \
+                 delete it"
             );
             self.add_global_keep_reason(ReasonCode::SnapshotUnknown, message);
         }
+
         for name in details.backups.iter().flat_map(|chain| &chain.keys) {
             self.upsert(name, |_| {});
         }
@@ -409,6 +438,7 @@ impl PhysicalKeyInventory {
         }
     }
 
+    /// Keeps the keys that a `seal` stanza in `node`'s configuration refers to.
     fn add_stanza(&mut self, config: &SealConfig, node: &str, stanza: &ConfiguredKey) {
         let key = &stanza.key;
         if key.is_unseal_key() {
@@ -419,6 +449,7 @@ impl PhysicalKeyInventory {
                 entry.add_still_configured_reason(node, "`previous_key`")
             });
         }
+
         let active = config
             .active_parts()
             .find(|part| stanza.is_satisfied_by(part, config));
@@ -430,6 +461,7 @@ impl PhysicalKeyInventory {
         if key.is_in_cloud() && active.is_some() && !stanza.disabled {
             return;
         }
+
         let is_pending = active.is_none() && !stanza.disabled;
         let is_named = |entry: &InventoryEntry| {
             let is_hmac = |name: &PhysicalKeyName| name.is_hmac && name.has_label_of(&entry.name);
@@ -443,6 +475,7 @@ impl PhysicalKeyInventory {
         if is_pending && !self.entries.iter().any(is_listed) {
             self.upsert(key, |entry| entry.state = PhysicalKeyState::Configured);
         }
+
         for entry in self.entries.iter_mut().filter(|entry| is_named(entry)) {
             if stanza.disabled {
                 entry.add_still_configured_reason(
@@ -478,7 +511,8 @@ impl InventoryEntry {
 
     fn add_still_configured_reason(&mut self, node: &str, setting: &str) {
         let message = format!(
-            "{setting} of {node} refers to it; when nothing else needs the key, remove that setting, and reload or restart the node"
+            "{setting} of {node} refers to it; when nothing else needs the key, remove that \
+             setting, and reload or restart the node"
         );
         self.add_keep_reason(ReasonCode::StillConfigured, message);
     }
@@ -493,12 +527,14 @@ impl InventoryEntry {
         } else if is_safeguard_disabled("may-destroy") {
             Vec::new()
         } else if self.state == PhysicalKeyState::Prepared {
-            let explanation = "it is about to become the active key; `strongroom operator seal cancel` cancels that";
+            let explanation = "it is about to become the active key; `strongroom operator seal \
+                cancel` cancels that";
             single_reason(ReasonCode::Prepared, explanation)
         } else {
             self.keep_reasons.extend_from_slice(global_reasons);
             self.keep_reasons
         };
+
         PhysicalKey {
             seal: self.name.seal,
             seal_type: self.name.seal_type,
@@ -518,9 +554,13 @@ impl InventoryEntry {
     }
 }
 
-/// Why the snapshots at `paths` keep a key; `None` if there are none.
+/// The reason to keep a key that the snapshots at `paths` need; `None` if `paths` is empty.
 fn snapshot_reason(node: &str, mut paths: Vec<&str>) -> Option<String> {
     let count = paths.len();
+    if count == 0 {
+        return None;
+    }
+
     let is_replaced = |path: &&str| {
         Path::new(path)
             .parent()
@@ -529,7 +569,8 @@ fn snapshot_reason(node: &str, mut paths: Vec<&str>) -> Option<String> {
     let (kind, advice) = if paths.iter().any(is_replaced) {
         (
             "",
-            "one in replaced/ may be the only copy of writes that DR replication never sent, so recover those before you delete it",
+            "one in replaced/ may be the only copy of writes that DR replication never sent, so \
+             recover those before you delete it",
         )
     } else {
         (
@@ -537,12 +578,15 @@ fn snapshot_reason(node: &str, mut paths: Vec<&str>) -> Option<String> {
             "only the leader prunes, so delete them if you no longer need them",
         )
     };
+
     if count > MAX_LISTED_SNAPSHOTS {
         paths.truncate(MAX_LISTED_SNAPSHOTS);
         paths.push("…");
     }
     let paths = paths.join(", ");
-    (count > 0).then(|| format!("{count} {kind}snapshot(s) on {node} need it: {paths}; {advice}"))
+    Some(format!(
+        "{count} {kind}snapshot(s) on {node} need it: {paths}; {advice}"
+    ))
 }
 
 #[cfg(test)]

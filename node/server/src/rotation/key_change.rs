@@ -1,9 +1,9 @@
-//! The steps of a seal key change that depend on every member's configuration, and cancelling a change.
+//! The steps of a seal key change that depend on every member's configuration, and the cancellation of a change.
 //!
 //! Invariants
-//! - A static key replaces another only after every member has named it and has decrypted the seal key with it.
-//! - The cluster returns to an earlier key only when every member names it: during a rollout, old and new configurations lead in turn.
-//! - A prepared key or an intent is given up only on request, or when every member has reported that it names another key.
+//! - A static key replaces another only after every member is configured for it and has decrypted the seal key with it.
+//! - The cluster returns to an earlier key only when every member is configured for it, because nodes with old and new configurations take turns leading during a rollout.
+//! - A prepared key or an intent is abandoned only on request, or when every member has reported that it is configured for another key.
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_core::{ports::ClusterError, request_id::RequestId};
@@ -28,20 +28,20 @@ use crate::{
     net::member_call::MemberCallError,
 };
 
-/// How often a cancellation is tried while the change takes further steps.
+/// A cancellation is retried, because the change may take another step concurrently.
 const MAX_CANCEL_ATTEMPTS: usize = 4;
 
-/// What the leader's configuration leads to, where it names another key than the active one.
+/// The next step when the leader is configured for a key other than the active one.
 pub(super) enum KeyChangeStep {
-    /// The members do not agree yet.
+    /// The members do not agree yet, for this reason.
     Waiting(String),
-    /// The seal key is encrypted by the configured static or transit key now.
+    /// The seal key is now encrypted with the configured static or transit key.
     Rewrapped,
     /// The cluster needs this new key.
     Intent(Box<SealKey>),
 }
 
-/// The next step towards the configured keys; `None`: they are in use.
+/// Returns the next step towards the configured keys, or `None` if they are already in use.
 pub(super) async fn plan_next_step(
     reporter: &KeyReporter,
     rows: &CoreRows,
@@ -55,6 +55,8 @@ pub(super) async fn plan_next_step(
     {
         return Ok(None);
     }
+
+    // Every member must be configured for the new keys, and must open each rewrapped part.
     let rewrapped = hsm.rewrap_active_key(config).await.map_err(error_text)?;
     let changed = rewrapped.iter().flat_map(SealConfig::active_parts);
     let is_changed = |part: &&SealKey| config.active_parts().all(|old| old.kept != part.kept);
@@ -62,6 +64,7 @@ pub(super) async fn plan_next_step(
         prove: changed.filter(is_changed).cloned().collect(),
         ..KeyReportQuery::default()
     };
+
     let objection = |MemberKeyReport { name, report }: MemberKeyReport| match report {
         Ok(report) if !have_same_seals(&configured, &report.configured) => Some(format!(
             "{name}, which is configured for {}",
@@ -75,12 +78,14 @@ pub(super) async fn plan_next_step(
     let objections: Vec<_> = members.into_iter().filter_map(objection).collect();
     if !objections.is_empty() {
         return Ok(Some(KeyChangeStep::Waiting(format!(
-            "the cluster uses {}, and changes to {} when every node is configured for it; waiting for {}",
+            "the cluster uses {}, and changes to {} when every node is configured for it; waiting \
+             for {}",
             format_labels(&config.active_keys()),
             format_configured_labels(&configured),
             objections.join("; ")
         ))));
     }
+
     if let Some(rewrapped) = rewrapped {
         rows.put_config(&reporter.cluster.raft, &rewrapped).await?;
         tracing::info!("the seal key is now protected by the configured seal");
@@ -90,7 +95,7 @@ pub(super) async fn plan_next_step(
     Ok(intent.map(|intent| KeyChangeStep::Intent(Box::new(intent))))
 }
 
-/// Whether every member names another key than `next`.
+/// Whether every member is configured for a key other than `next`.
 pub(super) async fn is_abandoned(
     reporter: &KeyReporter,
     config: &SealConfig,
@@ -106,7 +111,7 @@ pub(super) async fn is_abandoned(
     })
 }
 
-/// Members that have recorded that they found `next`, and cannot open it now. Those that do not respond are taken at their word.
+/// Returns the members that recorded finding `next` but cannot open it now. For a member that does not respond, its record is trusted.
 pub(super) async fn members_failing_proof(reporter: &KeyReporter, next: &SealKey) -> Vec<String> {
     let query = KeyReportQuery {
         prove: next.parts().cloned().collect(),
@@ -120,7 +125,7 @@ pub(super) async fn members_failing_proof(reporter: &KeyReporter, next: &SealKey
     failing.collect()
 }
 
-/// Drops the intent and the prepared key. That key stays on record, so that no other gets its version.
+/// Drops the intent and the prepared key. The key stays on record, so that its version is not reused.
 pub(super) async fn drop_pending_key(
     raft: &Raft,
     rows: &CoreRows,
@@ -160,6 +165,7 @@ pub(crate) async fn cancel(rotation: &SealKeyRotation) -> Result<Vec<String>, Cl
 async fn try_cancel(rotation: &SealKeyRotation) -> Result<Vec<String>, String> {
     let rows = CoreRows::read(&rotation.cluster.raft)?;
     let config = rows.config()?;
+
     let active = format_labels(&config.active_keys());
     let mut warnings = Vec::new();
     if let Some(next) = config.prepared().cloned().or(rows.intent()?) {
@@ -175,16 +181,18 @@ async fn try_cancel(rotation: &SealKeyRotation) -> Result<Vec<String>, String> {
             "no seal key rotation is pending; the cluster uses {active}"
         ));
     }
+
     let members = rotation.reporter.collect_basic_reports().await;
     warnings.extend(members.iter().filter_map(|MemberKeyReport { name, report }| {
         let configured = &report.as_ref().ok()?.configured;
-        (!config.is_as_configured(configured)).then(|| {
-            format!(
-                "{name} is configured for {}, which can start the change again; to prevent that, configure {active} there, \
-                 and reload or restart the node",
-                format_configured_labels(configured)
-            )
-        })
+        if config.is_as_configured(configured) {
+            return None;
+        }
+        Some(format!(
+            "{name} is configured for {}, which can start the change again; to prevent that, \
+             configure {active} there, and reload or restart the node",
+            format_configured_labels(configured)
+        ))
     }));
     Ok(warnings)
 }

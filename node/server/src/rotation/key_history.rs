@@ -11,10 +11,10 @@ use strongroom_seal::{config::SealConfig, physical::PhysicalKeyName};
 use crate::keys::core_rows::COMMIT_TIMEOUT;
 
 const HISTORY_PATH: &str = "sys/seal-key-history";
-/// Older keys are forgotten.
+/// Beyond this number, the oldest keys are dropped from the history.
 const MAX_KEYS: usize = 64;
 
-/// The oldest first.
+/// Loads the history, oldest key first.
 pub(super) async fn load(storage: &Storage) -> Result<Vec<PhysicalKeyName>, StorageError> {
     let Some(stored) = storage.get(HISTORY_PATH, Layer::Barrier).await? else {
         return Ok(Vec::new());
@@ -22,7 +22,7 @@ pub(super) async fn load(storage: &Storage) -> Result<Vec<PhysicalKeyName>, Stor
     serde_json::from_slice(&stored.value).map_err(|_| StorageError::Malformed(HISTORY_PATH))
 }
 
-/// Adds the active keys that `config` would forget at the next change. Only the leader can.
+/// Adds the active keys that `config` would lose at the next change. Works only on the leader.
 pub(super) async fn record(storage: &Storage, config: &SealConfig) -> Result<(), StorageError> {
     let mut new_keys = config.active_keys();
     new_keys.retain(|key| !key.is_in_hsm() && config.parts().all(|part| part.label != key.label));

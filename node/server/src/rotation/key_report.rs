@@ -1,8 +1,8 @@
-//! What a member reports about seal keys when it is asked: its configuration, its disk, its snapshots.
+//! A member's report on seal keys: those in its configuration, on its disk and in its snapshots.
 //!
 //! Invariants
-//! - A report is made after it was requested and is never stored, so none describes an earlier configuration of a node.
-//! - Every member has an entry in a survey, with the reason if it has no report.
+//! - A report is built after it was requested and is never stored, so none describes an earlier configuration of a node.
+//! - The collected reports have an entry for every member, with the reason if its report is missing.
 
 use std::{
     sync::Arc,
@@ -30,50 +30,51 @@ use crate::{
 
 /// The name of the call between members.
 pub(crate) const CALL_NAME: &str = "seal-keys";
-/// For a report that needs neither the HSM nor snapshots.
+/// Timeout for a report that needs neither the HSM nor snapshots.
 const BASIC_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// For a member to catch up, and then for each part of its [`KeyReportDetails`].
+/// How long a member may take to apply the requested index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for each part of a member's [`KeyReportDetails`].
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(3);
-/// For a member's HSM or transit server to open keys.
+/// How long a member's HSM or transit server may take to open keys.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What a member is asked for besides its configuration and its disk.
+/// What a report must include in addition to the member's configured and stored keys.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct KeyReportQuery {
-    /// Parts of seal keys that it must open as it would at a start.
+    /// Parts of seal keys that the member must open as it would at startup.
     pub(super) prove: Vec<SealKey>,
-    /// Asks for [`KeyReportDetails`], once this log index is applied.
+    /// Requests [`KeyReportDetails`], once this log index is applied.
     pub(super) details_at: Option<u64>,
 }
 
-/// A member's response.
+/// A member's response to a [`KeyReportQuery`].
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct KeyReport {
     pub(super) configured: Vec<ConfiguredKey>,
-    /// `None`: `seal.json` cannot be read.
+    /// The keys in `seal.json`; `None` if that file cannot be read.
     pub(super) stored: Option<SealFileKeys>,
-    /// Why a key of [`KeyReportQuery::prove`] does not open.
+    /// Why a key of [`KeyReportQuery::prove`] could not be opened.
     pub(super) unproven: Option<String>,
     pub(super) details: Option<KeyReportDetails>,
 }
 
-/// What `seal.json` holds. After a crash the state can be older than that file, so the file is what a node is sure to have.
+/// The keys in `seal.json`. After a crash the state can be older than that file, so only the file is certain to be on the node.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct SealFileKeys {
     pub(super) index: u64,
     pub(super) restores: u64,
-    /// The keys that unseal it.
+    /// The keys that unseal the node.
     pub(super) keys: Vec<PhysicalKeyName>,
 }
 
-/// What only matters for destroying a key.
+/// The part of a report that is needed only to decide whether a key may be destroyed.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct KeyReportDetails {
-    /// Whether it had applied the requested index. Otherwise its own copy of the data may still need an old key.
+    /// Whether the member had applied the requested index. If not, its copy of the data may still need an old key.
     pub(super) has_caught_up: bool,
-    /// Why it could not unseal itself now.
+    /// Why the member could not auto-unseal now.
     pub(super) unseal_error: Option<String>,
     pub(super) is_restoring: bool,
     /// The log index at which a scheduled snapshot that is still being written was started.
@@ -84,7 +85,7 @@ pub(super) struct KeyReportDetails {
     /// The chains of continuous backups, oldest first.
     #[serde(default)]
     pub(super) backups: Vec<RetainedSnapshot>,
-    /// Changes after this log index may still be added to them.
+    /// Changes after this log index may still be added to the chains.
     #[serde(default)]
     pub(super) backups_through: Option<u64>,
     /// Why `backups` is unknown.
@@ -92,7 +93,7 @@ pub(super) struct KeyReportDetails {
     pub(super) backups_error: Option<String>,
 }
 
-/// One member of a survey.
+/// One member's report, or the reason why it is missing.
 pub(super) struct MemberKeyReport {
     pub(super) name: String,
     pub(super) report: Result<KeyReport, MemberCallError>,
@@ -110,7 +111,7 @@ impl KeyReportQuery {
     }
 }
 
-/// Asks all members at once, this node included.
+/// Requests a report from all members in parallel, including this node.
 pub(super) async fn collect_reports(
     reporter: &KeyReporter,
     query: &KeyReportQuery,
@@ -145,7 +146,7 @@ async fn request_report(
     }
 }
 
-/// Has another member's seal open `part` now. If it does, returns the log index of the keys on that member's disk, or 0.
+/// Requires another member's seal to open `part` now. On success, returns the log index of the keys on that member's disk, or 0 if it is unknown.
 pub(crate) async fn prove_on_member(
     cluster: &NodeClusterHandle,
     member: u64,
@@ -162,7 +163,7 @@ pub(crate) async fn prove_on_member(
     report.unproven.is_none().then_some(index)
 }
 
-/// Makes this node's report, and asks the other members for theirs.
+/// Builds this node's report, and requests those of the other members.
 pub(crate) struct KeyReporter {
     pub(crate) host: Arc<HostHandle>,
     pub(crate) cluster: Arc<NodeClusterHandle>,
@@ -174,28 +175,38 @@ pub(crate) struct KeyReporter {
     pub(crate) basic_reports: BasicReportCache,
 }
 
-/// The last brief survey, and when it began. One runs at a time, because unauthenticated requests cause them.
+/// The last round of basic reports. Only one round runs at a time, because unauthenticated requests trigger them.
 #[derive(Default)]
-pub(crate) struct BasicReportCache(Mutex<Option<(Instant, Arc<[MemberKeyReport]>)>>);
+pub(crate) struct BasicReportCache(Mutex<Option<BasicReportRound>>);
+
+struct BasicReportRound {
+    started: Instant,
+    members: Arc<[MemberKeyReport]>,
+}
 
 impl KeyReporter {
-    /// A brief survey that began after this call.
+    /// Returns basic reports from a round that started after this call.
     pub(super) async fn collect_basic_reports(&self) -> Arc<[MemberKeyReport]> {
         let requested_at = Instant::now();
         let mut last = self.basic_reports.0.lock().await;
-        if let Some((_, members)) = last.as_ref().filter(|(started, _)| *started > requested_at) {
-            return Arc::clone(members);
+        if let Some(round) = last.as_ref()
+            && round.started > requested_at
+        {
+            return Arc::clone(&round.members);
         }
         let started = Instant::now();
         let members: Arc<[MemberKeyReport]> = collect_reports(self, &KeyReportQuery::default())
             .await
             .into();
-        *last = Some((started, Arc::clone(&members)));
+        *last = Some(BasicReportRound {
+            started,
+            members: Arc::clone(&members),
+        });
         members
     }
 }
 
-/// This node's report.
+/// Builds this node's report.
 pub(crate) async fn local_report(
     reporter: &KeyReporter,
     query: KeyReportQuery,
@@ -226,7 +237,7 @@ async fn prove_parts(hsm: &Hsm, parts: &[SealKey]) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads `seal.json`, and first rewrites it if a crash or a full disk has left it behind the keys in use.
+/// Reads `seal.json`, and rewrites it if a crash or a full disk has left it behind the keys in use.
 fn stored_keys(reporter: &KeyReporter) -> Option<SealFileKeys> {
     let dir = &reporter.host.config.storage.path;
     let mut stored = SealBundle::load(dir).ok().flatten();
@@ -234,7 +245,8 @@ fn stored_keys(reporter: &KeyReporter) -> Option<SealFileKeys> {
         let in_use = reporter.key_store.bundle.load().index;
         stored.as_ref().is_none_or(|stored| stored.index < in_use)
     };
-    // Whoever else writes the file holds the turn, or runs while the node does not serve.
+
+    // Every other writer of the file holds `update_lock`, or runs while the node does not serve.
     if is_behind(&stored)
         && let Ok(_guard) = reporter.key_store.update_lock.try_lock()
         && reporter.serving.active_core().is_some()
@@ -244,6 +256,7 @@ fn stored_keys(reporter: &KeyReporter) -> Option<SealFileKeys> {
             stored = Some(SealBundle::clone(&in_use));
         }
     }
+
     stored.map(|stored| SealFileKeys {
         index: stored.index,
         restores: stored.restores,
@@ -258,8 +271,9 @@ async fn collect_details(reporter: &KeyReporter, index: u64) -> KeyReportDetails
         .wait_applied(index, Instant::now() + CATCH_UP_TIMEOUT);
     let has_caught_up = applied.await.is_ok();
     let is_restoring = reporter.restorer.lock_current_restore().is_some();
-    // Before the files are listed: a snapshot that is finished in between is then among them.
+    // Read before the files are listed, so that a snapshot that finishes in between is among them.
     let writing_since = reporter.snapshots.retained.writing_since();
+
     let deadline = Instant::now() + DETAILS_TIMEOUT;
     let backups = async {
         let core = reporter
@@ -278,6 +292,7 @@ async fn collect_details(reporter: &KeyReporter, index: u64) -> KeyReportDetails
         Box::pin(backups),
     )
     .await;
+
     let backups_error = backups.as_ref().err().cloned();
     let (backups, backups_through) = backups.unwrap_or_default();
     KeyReportDetails {
@@ -328,12 +343,12 @@ async fn list_retained_snapshots(
     Ok([local?, remote?].concat())
 }
 
-/// `` `a`, `b` ``: the labels that a node's enabled seals name.
+/// Formats the key labels of a node's enabled seals, as [`format_labels`] does.
 pub(super) fn format_configured_labels(configured: &[ConfiguredKey]) -> String {
     format_labels(strongroom_seal::physical::enabled(configured).map(|stanza| &stanza.key))
 }
 
-/// The labels of `keys` and their seals, without HMAC keys.
+/// Formats the labels of `keys` with their seals, omitting HMAC keys.
 pub(super) fn format_labels<'k>(keys: impl IntoIterator<Item = &'k PhysicalKeyName>) -> String {
     let keys = keys.into_iter().filter(|key| !key.is_hmac);
     let labels: Vec<_> = keys

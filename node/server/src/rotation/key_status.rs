@@ -1,4 +1,4 @@
-//! Whether the cluster has finished changing its keys: what `fully_wrapped` needs besides the rewrap.
+//! Reports whether the cluster has finished changing its keys, which `fully_wrapped` requires in addition to the rewrap.
 //!
 //! Invariant: a change counts as finished only if every member has just confirmed its configuration and its disk.
 
@@ -25,13 +25,14 @@ use crate::{
     net::member_call::MemberCallError,
 };
 
-/// How long new unseal keys are held back for members to store what they open.
+/// How long new unseal keys are withheld while the members store the keys that they open.
 const MEMBER_STORE_TIMEOUT: Duration = Duration::from_secs(5);
-const MIGRATION_PENDING: &str = "the new seal is not active yet; `strongroom status` on the leader shows whether it needs key shares";
+const MIGRATION_PENDING: &str = "the new seal is not active yet; `strongroom status` on the \
+    leader shows whether it needs key shares";
 const KEY_PENDING: &str = "the new seal key is not active yet";
 const KEYRING_PENDING: &str = "not every seal has wrapped the keyring yet";
 
-/// All keys of the cluster, for its operators.
+/// Reports the cluster's seal keys and barrier keys, and what a change is waiting for.
 pub(crate) async fn cluster_keys(rotation: &SealKeyRotation) -> Result<ClusterKeys, StorageError> {
     let Some(active_core) = rotation.serving.active_core() else {
         return Err(StoreError::Superseded.into());
@@ -40,12 +41,14 @@ pub(crate) async fn cluster_keys(rotation: &SealKeyRotation) -> Result<ClusterKe
     let rows = CoreRows::read(&rotation.cluster.raft).map_err(StoreError::Fatal)?;
     let config = rows.config().map_err(StoreError::Fatal)?;
     let intent = rows.intent().map_err(StoreError::Fatal)?;
+
     let mut behind = members_recorded_as_behind(&rotation.key_store, &rotation.serving).await?;
     for member in members.iter().filter(|member| is_behind(member, &config)) {
         if !behind.contains(&member.name) {
             behind.push(member.name.clone());
         }
     }
+
     let hsm = &rotation.host.hsm;
     let pending = if hsm.is_migration(&config) {
         Some(MIGRATION_PENDING.to_owned())
@@ -56,6 +59,7 @@ pub(crate) async fn cluster_keys(rotation: &SealKeyRotation) -> Result<ClusterKe
     } else {
         describe_unconfirmed_members(&members, &config)
     };
+
     let blocked_reason = rotation.blocked_reason.load_full();
     let terms = active_core.keys.barrier.terms();
     Ok(ClusterKeys {
@@ -86,7 +90,7 @@ fn seal_key_status(key: &SealKey) -> SealKeyStatus {
     }
 }
 
-/// Whether `member` reports that other keys than the active ones unseal its disk.
+/// Whether `member` reports that the keys that unseal its disk are not the active ones.
 fn is_behind(member: &MemberKeyReport, config: &SealConfig) -> bool {
     member.report.as_ref().is_ok_and(|report| {
         let stored = report.stored.as_ref();
@@ -111,29 +115,32 @@ fn describe_unconfirmed_members(
         Err(MemberCallError::Failed(_)) => Some(format!("{name} is unreachable or sealed")),
     };
     let objections: Vec<_> = members.iter().filter_map(objection).collect();
-    (!objections.is_empty()).then(|| {
-        let active = format_labels(&config.active_keys());
-        format!("the cluster uses {active}; {}", objections.join("; "))
-    })
+    if objections.is_empty() {
+        return None;
+    }
+    let active = format_labels(&config.active_keys());
+    Some(format!(
+        "the cluster uses {active}; {}",
+        objections.join("; ")
+    ))
 }
 
-/// Members that have not recorded the active key and the current unseal keys. Covers those that are unreachable.
+/// Returns the members that have not recorded the active key and the current unseal keys. This also covers unreachable members.
 async fn members_recorded_as_behind(
     key_store: &KeyStore,
     serving: &ServingHandle,
 ) -> Result<Vec<String>, StorageError> {
     let active_core = serving.active_core().ok_or(StoreError::Superseded)?;
-    // As it is in the state, which this node may not have opened yet.
+    // Use the configuration in the state, whose keys this node may not have opened yet.
     let config = CoreRows::read(&key_store.raft).and_then(|rows| rows.config());
     let config = config.map_err(StoreError::Fatal)?;
     if config.has_initial_keys() {
         return Ok(Vec::new());
     }
-    let current = (
-        config.active().map_or(0, |key| key.version),
-        config.rekeys(),
-    );
-    let is_current = |record: &MemberKeyRecord| (record.active, record.rekeys) == current;
+    let active_version = config.active().map_or(0, |key| key.version);
+    let rekeys = config.rekeys();
+    let is_current =
+        |record: &MemberKeyRecord| record.active == active_version && record.rekeys == rekeys;
     members_not_matching(key_store, &active_core, is_current).await
 }
 
@@ -153,9 +160,12 @@ pub(crate) async fn nodes_with_old_unseal_keys(
         }
         Ok::<(), StorageError>(())
     };
-    // The new keys must go out in any case: who is not known to have them is named.
+    // The new keys must be returned in any case, so on failure report every node that is not known to have them.
     if let Ok(Err(error)) = tokio::time::timeout(timeout, wait_for_members).await {
-        tracing::warn!(error = %format_chain(&error), "it is not known which nodes have the new unseal keys");
+        tracing::warn!(
+            error = %format_chain(&error),
+            "it is not known which nodes have the new unseal keys"
+        );
     }
     behind
 }

@@ -1,6 +1,6 @@
-//! What each member records in the log about the seal keys that it has found and stored.
+//! Each member's replicated record of the seal keys that it has found and stored.
 //!
-//! Version 0.1.0 writes and reads the same records. Unlike a [report](super::key_report), one outlasts its node's absence.
+//! Version 0.1.0 writes and reads the same records. Unlike a [report](super::key_report), a record is available while its node is not.
 
 use std::{
     sync::Arc,
@@ -22,29 +22,29 @@ use crate::{
     },
 };
 
-/// A key that this node's HSM does not have is looked for again so often: some modules show it in a new context only.
+/// How often a key that is missing from this node's HSM is searched for again. Some modules show a new key only in a new context.
 const KEY_SEARCH_INTERVAL: Duration = Duration::from_secs(30);
-/// Where each member says which keys it has, by its Raft id.
+/// Where each member stores its [`MemberKeyRecord`], under its Raft ID.
 const MEMBER_KEYS_FOLDER: &str = "sys/seal-keys";
 
-/// What a member says of the seal keys.
+/// The seal keys that a member has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MemberKeyRecord {
-    /// Version of the prepared key that it has found; 0: none.
+    /// Version of the prepared key that the member has found; 0 if none.
     pub(super) prepared: u32,
-    /// Version of the key that wraps what it keeps to unseal itself.
+    /// Version of the key that wraps the member's stored unseal data.
     pub(super) active: u32,
-    /// How often a restore had replaced all data by then: what a snapshot says is of another time, or of another cluster.
+    /// The number of restores when the record was written. A record that came with a snapshot is from another time or another cluster.
     restores: u64,
-    /// See [`strongroom_seal::config::SealConfig::rekeys`]: which unseal keys it would ask for.
+    /// Identifies the unseal keys that the member would require; see [`strongroom_seal::config::SealConfig::rekeys`].
     #[serde(default)]
     pub(super) rekeys: u32,
-    /// The enabled seals of its configuration.
+    /// The enabled seals in the member's configuration.
     #[serde(default)]
     pub(super) seals: Vec<String>,
 }
 
-/// Tells the leader which keys this node has.
+/// Records which keys this node has, for the leader to read.
 pub(super) async fn publish_key_record(
     host: &HostHandle,
     cluster: &NodeClusterHandle,
@@ -57,15 +57,16 @@ pub(super) async fn publish_key_record(
     let storage = active_core.core.storage();
     let path = format!("{MEMBER_KEYS_FOLDER}/{}", cluster.raft_id);
     let previous = load_key_record(storage, &path).await;
-    // What it has said under an earlier configuration must not stand.
+    // A record from an earlier configuration must be replaced.
     let has_record = previous
         .as_ref()
         .is_ok_and(|previous| *previous != MemberKeyRecord::default());
     if config.has_initial_keys() && !host.hsm.has_other_seals(&config) && !has_record {
         return Ok(());
     }
+
     let prepared = config.prepared().map(|key| key.version);
-    // What operators' shares open is opened at once: no module has to be asked.
+    // A key that is opened by operators' shares needs no PKCS#11 module, so it is not subject to the search interval.
     let is_manual_unseal = host.config.seal.needs_unseal_keys();
     if let Some(version) = prepared
         && !host.hsm.has_key(version)
@@ -74,10 +75,11 @@ pub(super) async fn publish_key_record(
     {
         *last_key_search = Instant::now();
         let _guard = key_store.update_lock.lock().await;
-        // Newer ones may have been opened meanwhile.
+        // Newer keys may have been opened while waiting for the lock.
         let newest = key_store.bundle.load_full();
         host.hsm.reopen(&newest.config).await.map_err(error_text)?;
     }
+
     let record = MemberKeyRecord {
         prepared: prepared
             .filter(|version| host.hsm.has_key(*version))
@@ -90,10 +92,11 @@ pub(super) async fn publish_key_record(
     if previous.map_err(error_text)? == record {
         return Ok(());
     }
+
     let json = serde_json::to_vec(&record).map_err(error_text)?;
     let mut batch = Batch::default();
     batch.put(path, json, Layer::Barrier);
-    // From any node.
+    // With a read-set guard, any node can commit this, not only the leader.
     let guarded_storage = storage.guarded(Arc::new(ReadSetGuard::new(Vec::new())));
     let deadline = Instant::now() + COMMIT_TIMEOUT;
     let committed = guarded_storage
@@ -106,11 +109,11 @@ pub(super) async fn publish_key_record(
 async fn load_key_record(storage: &Storage, path: &str) -> Result<MemberKeyRecord, StorageError> {
     let stored = storage.get(path, Layer::Barrier).await?;
     let parsed = stored.map(|stored| serde_json::from_slice(&stored.value));
-    // What an unknown version says is as good as nothing.
+    // A record in an unknown format counts as empty.
     Ok(parsed.and_then(Result::ok).unwrap_or_default())
 }
 
-/// Names of the members that have not said what `is_enough`.
+/// Returns the names of the members whose record fails `is_satisfied` or is from another restore.
 pub(super) async fn members_not_matching(
     key_store: &KeyStore,
     active_core: &ActiveCore,
@@ -128,8 +131,7 @@ pub(super) async fn members_not_matching(
     Ok(not_matching)
 }
 
-/// Where operators open the seal from now on, they do it by the key that they have in shares already: the recovery key, which an unsealed
-/// node can read, unless it has come from a rekey of unseal keys. `false`: operators must give it to this node.
+/// If the configured seal needs unseal keys, loads the recovery key as the unseal key: operators already hold its shares, and an unsealed node can read it, unless it comes from a rekey of unseal keys. Returns `false` if operators must provide the key to this node.
 pub(super) async fn load_recovery_key_as_unseal_key(
     raft: &Raft,
     host: &HostHandle,

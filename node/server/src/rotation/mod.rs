@@ -1,11 +1,10 @@
-//! Replacing the cluster's keys: on request, and by itself when it is time.
+//! Rotates the cluster's keys, on request and automatically.
 //!
-//! One command writes the new keyring, on the condition that the old one is still there; the log orders it among all other writes, which
-//! have the same condition. Each node finds it there ([`keys`](crate::keys)).
+//! One command writes the new keyring, on the condition that the old one is unchanged. The log orders it among all other writes, which have the same condition. Each node then loads the keyring from the state ([`keys`](crate::keys)).
 //!
 //! Invariants
-//! - Only the leader rotates, and a request rotates once, however often it comes.
-//! - A key is in the log, wrapped, before anything is encrypted by it.
+//! - Only the leader rotates, and a request rotates only once, however often it is retried.
+//! - A key is in the log, wrapped, before anything is encrypted with it.
 
 pub(crate) mod cluster_ca;
 pub(crate) mod discard;
@@ -50,26 +49,26 @@ use crate::{
     process::jittered,
 };
 
-/// How often the leader checks whether a rotation is due. Some hundred thousand values are encrypted meanwhile, at most.
+/// How often the leader checks whether a rotation is due. At most a few hundred thousand values are encrypted in between.
 const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the leader polls for values that old keys protect, while there are none.
 const REWRAP_IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// For each second of work on it, so many are left to others; and the bounds of one pause.
+/// After a rewrap step, the task pauses for this multiple of the step's duration, within the bounds below.
 const REWRAP_PAUSE_FACTOR: u32 = 4;
 const MIN_REWRAP_PAUSE: Duration = Duration::from_millis(5);
 const MAX_REWRAP_PAUSE: Duration = Duration::from_secs(5);
-/// For a rotation that nobody waits for.
+/// Timeout for a background rotation or rewrap step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Which of several seals must wrap a new keyring.
 #[derive(Clone, Copy)]
 pub(crate) enum RequiredSeals {
     AllSeals,
-    /// The leader wraps it again when the others are back ([`seal_key`]).
+    /// The leader wraps the keyring again when the other seals are available ([`seal_key`]).
     AvailableSeals,
 }
 
-/// Adds a barrier key and has the whole cluster encrypt by it; see [`strongroom_core::ports::NodeKeyManagement::rotate_barrier_key`].
+/// Adds a barrier key, which the whole cluster then encrypts with. See [`strongroom_core::ports::NodeKeyManagement::rotate_barrier_key`].
 pub(crate) async fn rotate_barrier_key(
     key_store: &KeyStore,
     serving: &ServingHandle,
@@ -97,7 +96,7 @@ pub(crate) fn add_term(
     keyring.rotate(clock::now_ms(), puts).map_err(keyring_error)
 }
 
-/// Has `change` change the keyring once for each `request`, whoever else changes it. When it returns, this node works by the new one.
+/// Applies `change` to the keyring once per `request_id`, retrying after concurrent changes. On success, this node uses the new keyring.
 pub(crate) async fn change_keyring_with_retry(
     key_store: &KeyStore,
     serving: &ServingHandle,
@@ -108,7 +107,7 @@ pub(crate) async fn change_keyring_with_retry(
     let mut id = request_id.clone();
     loop {
         match change_keyring(key_store, &id, deadline, &change).await {
-            // Somebody else has changed it, or an earlier copy of this request had to decide again.
+            // The keyring changed concurrently, or an earlier copy of this request already failed this check.
             Err(StorageError::Store(StoreError::CheckFailed)) if Instant::now() < deadline => {
                 id = id.derive_retry();
             }
@@ -121,7 +120,7 @@ pub(crate) async fn change_keyring_with_retry(
     }
 }
 
-/// Has `change` change the keyring that is stored now.
+/// Applies `change` to the stored keyring. Fails if the keyring changes concurrently.
 pub(crate) async fn change_keyring(
     key_store: &KeyStore,
     id: &RequestId,
@@ -133,7 +132,7 @@ pub(crate) async fn change_keyring(
     change_keyring_with_ops(key_store, id, deadline, without_ops).await
 }
 
-/// As [`change_keyring`], in one command with the operations that `change` returns.
+/// Like [`change_keyring`], and commits the operations that `change` returns in the same command.
 pub(crate) async fn change_keyring_with_ops<E: From<StorageError>>(
     key_store: &KeyStore,
     id: &RequestId,
@@ -146,6 +145,7 @@ pub(crate) async fn change_keyring_with_ops<E: From<StorageError>>(
     let (mut ops, required_seals) = change(&mut keyring)?;
     let wrapped = wrap_keyring(&key_store.hsm, &root_key, &keyring, required_seals).await?;
     drop(guard);
+
     let key = Bytes::from(core_key(KEYRING));
     ops.push(Op::Check {
         key: key.clone(),
@@ -162,6 +162,7 @@ pub(crate) async fn change_keyring_with_ops<E: From<StorageError>>(
         ops,
         ..Command::default()
     };
+
     let applied = key_store.raft.propose_maintenance(command, deadline).await;
     let committed = applied
         .map_err(adapters::propose_error)
@@ -171,7 +172,7 @@ pub(crate) async fn change_keyring_with_ops<E: From<StorageError>>(
     Ok(())
 }
 
-/// Opens the keys in the state. The caller holds [`KeyStore::update_lock`].
+/// Decrypts the keys in the state. The caller must hold [`KeyStore::update_lock`].
 pub(crate) async fn decrypt_stored_keys(
     raft: &Raft,
     hsm: &Hsm,
@@ -183,7 +184,7 @@ pub(crate) async fn decrypt_stored_keys(
     Ok((stored, root_key, keyring))
 }
 
-/// The stored form of `keyring`.
+/// Encrypts `keyring` with `root_key` and seal-wraps it for storage.
 pub(crate) async fn wrap_keyring(
     hsm: &Hsm,
     root_key: &RootKey,
@@ -215,7 +216,7 @@ pub(crate) fn fatal_error(error: &(dyn std::error::Error + 'static)) -> StorageE
     StoreError::Fatal(format_chain(error)).into()
 }
 
-/// Encrypts anew what old keys protect, or a mount whose seal wrap was changed, and forgets keys that protect nothing any more, while this node leads. Runs as long as the node.
+/// While this node leads, re-encrypts values under old keys and mounts whose seal wrap setting has changed, and retires keys that no value needs. Runs for the lifetime of the node.
 pub(crate) async fn run_rewrap(
     host: Arc<HostHandle>,
     key_store: Arc<KeyStore>,
@@ -227,10 +228,17 @@ pub(crate) async fn run_rewrap(
     loop {
         tokio::time::sleep(pause).await;
         let is_leader = key_store.raft.watch().borrow().is_ready_leader;
-        let Some(active_core) = serving.active_core().filter(|_| is_leader) else {
-            (pause, failure_log) = (REWRAP_IDLE_INTERVAL, FailureLog::default());
+        let active_core = if is_leader {
+            serving.active_core()
+        } else {
+            None
+        };
+        let Some(active_core) = active_core else {
+            pause = REWRAP_IDLE_INTERVAL;
+            failure_log = FailureLog::default();
             continue;
         };
+
         let started = Instant::now();
         let converted = match converter
             .step(
@@ -240,7 +248,7 @@ pub(crate) async fn run_rewrap(
             )
             .await
         {
-            // Another node leads, this one stops, or a restore has come.
+            // Not a failure: another node leads, this one is stopping, or a restore has replaced the data.
             Err(_) if serving.active_core().is_none() || !key_store.raft.role().is_ready_leader => {
                 Ok(false)
             }
@@ -253,6 +261,7 @@ pub(crate) async fn run_rewrap(
         if matches!(has_more_work, Ok(true)) {
             fail_point("rewrap-step");
         }
+
         pause = match has_more_work {
             Ok(true) => {
                 (started.elapsed() * REWRAP_PAUSE_FACTOR).clamp(MIN_REWRAP_PAUSE, MAX_REWRAP_PAUSE)
@@ -267,24 +276,26 @@ pub(crate) async fn run_rewrap(
     }
 }
 
-/// `true`: there may be more to do.
+/// Rewraps one batch of values or, when none are left, retires old barrier keys. Returns `true` if there may be more work.
 async fn rewrap_step(key_store: &KeyStore, active_core: &ActiveCore) -> Result<bool, StorageError> {
     let storage = active_core.core.storage();
     let deadline = Instant::now() + STEP_TIMEOUT;
     match rewrap::step(storage, clock::now_ms(), deadline).await {
         Ok(false) => {}
-        // Another node leads, and goes on.
+        // The new leader continues the rewrap.
         Err(StorageError::Store(StoreError::NotLeader)) => return Ok(false),
         outcome => return outcome,
     }
+
     let terms = active_core.keys.barrier.terms();
-    // A secondary retires what its primary has retired.
+    // A secondary retires only the keys that its primary has retired.
     if terms.len() < 2
         || active_core.keys.dr_role().is_secondary()
         || !rewrap::status(storage).await?.is_complete
     {
         return Ok(false);
     }
+
     let config = RotationConfig::load(storage).await?;
     let installed: Vec<_> = terms
         .iter()
@@ -294,8 +305,9 @@ async fn rewrap_step(key_store: &KeyStore, active_core: &ActiveCore) -> Result<b
     if retired.is_empty() {
         return Ok(false);
     }
+
     let change = |keyring: &mut Keyring| {
-        // A restore may have brought other data since, which need the same terms.
+        // A restore may since have brought other data that needs these terms.
         if active_core.matches_state(&key_store.raft.state())
             && !ReplicationState::of(keyring)?.is_secondary()
         {
@@ -308,7 +320,7 @@ async fn rewrap_step(key_store: &KeyStore, active_core: &ActiveCore) -> Result<b
     Ok(false)
 }
 
-/// Rotates whenever it is time and this node leads. Runs as long as the node.
+/// Rotates the barrier key whenever a rotation is due and this node leads. Runs for the lifetime of the node.
 pub(crate) async fn run_auto_rotation(key_store: Arc<KeyStore>, serving: Arc<ServingHandle>) {
     let mut failure_log = FailureLog::default();
     loop {
@@ -323,8 +335,10 @@ pub(crate) async fn run_auto_rotation(key_store: Arc<KeyStore>, serving: Arc<Ser
 }
 
 async fn rotate_if_due(key_store: &KeyStore, serving: &ServingHandle) -> Result<(), StorageError> {
-    let is_leader = key_store.raft.watch().borrow().is_ready_leader;
-    let Some(active_core) = serving.active_core().filter(|_| is_leader) else {
+    if !key_store.raft.watch().borrow().is_ready_leader {
+        return Ok(());
+    }
+    let Some(active_core) = serving.active_core() else {
         return Ok(());
     };
     if active_core.keys.dr_role().is_secondary() {
@@ -338,7 +352,7 @@ async fn rotate_if_due(key_store: &KeyStore, serving: &ServingHandle) -> Result<
     tracing::info!("rotating the barrier key because of {reason}");
     let deadline = Instant::now() + STEP_TIMEOUT;
     match rotate_barrier_key(key_store, serving, &RequestId::random(), deadline).await {
-        // Another node leads, and looks after it.
+        // The new leader will rotate instead.
         Err(StorageError::Store(StoreError::NotLeader)) => Ok(()),
         outcome => outcome,
     }

@@ -1,9 +1,8 @@
-//! The recovery key: verifies operators' shares, and replaces it.
+//! Verifies operators' shares of the recovery key, replaces that key, and rotates the root key.
 //!
 //! Invariants
-//! - The key itself is in memory only while it is compared or made; comparing takes the same time whatever the shares are.
-//! - The wrapped key and how it is shared are written by one command, on the condition that neither has changed meanwhile: the old shares
-//!   are valid, or the new ones.
+//! - The recovery key is in memory only while it is compared or generated, and the comparison takes constant time.
+//! - The wrapped key and its share configuration are written by one command, on the condition that neither has changed. So either the old shares or the new ones are valid.
 
 use std::time::Instant;
 
@@ -34,7 +33,7 @@ use crate::{
     },
 };
 
-/// `false`: at least one share is wrong. Asks the HSM, whatever the shares are.
+/// Returns `false` if at least one share is wrong. Always calls the HSM, whatever the shares are.
 pub(crate) async fn verify_shares(
     key_store: &KeyStore,
     provided_shares: &[Zeroizing<Vec<u8>>],
@@ -50,14 +49,14 @@ pub(crate) async fn verify_shares(
     Ok(combined.is_ok_and(|combined| shared_key::matches(&record, &combined)))
 }
 
-/// How the key is shared now: nodes that have just heard of new shares may have older ones in mind.
+/// Reads the current share configuration from the state. Just after a rekey, the one in a node's memory may be outdated.
 pub(crate) async fn sharing(key_store: &KeyStore) -> Result<ShamirConfig, StorageError> {
     let (_, config) = read_seal_config(key_store).await?;
     let ShareConfig { shares, threshold } = config.recovery();
     Ok(ShamirConfig { shares, threshold })
 }
 
-/// A new key, which counts for nothing yet.
+/// Generates a new key and its shares. Nothing is stored yet.
 pub(crate) fn new_shares(sharing: ShamirConfig) -> Result<NewShares, StorageError> {
     let failed = |error: &dyn std::error::Error| StoreError::Fatal(format_chain(error));
     let key = SecretBytes::random(RECOVERY_KEY_LEN).map_err(|error| failed(&error))?;
@@ -69,14 +68,14 @@ pub(crate) fn new_shares(sharing: ShamirConfig) -> Result<NewShares, StorageErro
     })
 }
 
-/// Whether `given` are shares of `key`.
+/// Whether `provided_shares` combine to `key`.
 pub(crate) fn shares_match_key(provided_shares: &[Zeroizing<Vec<u8>>], key: &[u8]) -> bool {
     let threshold = u8::try_from(provided_shares.len()).unwrap_or_default();
     shares::combine(provided_shares, threshold)
         .is_ok_and(|combined| constant_time_eq(&combined, key))
 }
 
-/// What puts `key` in the place of the cluster's.
+/// Builds the batch that makes `key` the cluster's recovery key.
 pub(crate) async fn replacement_batch(
     key_store: &KeyStore,
     key: &[u8],
@@ -88,18 +87,20 @@ pub(crate) async fn replacement_batch(
         shares: sharing.shares,
         threshold: sharing.threshold,
     };
-    let config = config.after_rekey(recovery);
-    // This node may not have heard yet that another seal key has taken over.
-    let version = config.active().map_or(0, |key| key.version);
-    let record = shared_key::record(&config, key);
-    // If it is the operators who open the seal, the new key has to do that.
-    let config = key_store
+    let rekeyed_config = config.after_rekey(recovery);
+
+    // Take the version from the state: this node may not have loaded a newly activated seal key yet.
+    let version = rekeyed_config.active().map_or(0, |key| key.version);
+    let record = shared_key::record(&rekeyed_config, key);
+    // If operators unseal the cluster, the new key also becomes the unseal key.
+    let new_config = key_store
         .hsm
-        .with_unseal_key(&config, key)
+        .with_unseal_key(&rekeyed_config, key)
         .map_err(adapters::hsm_error)?;
-    let config = config
+    let config_json = new_config
         .to_json()
         .map_err(|error| StoreError::Fatal(format_chain(&error)))?;
+
     let _guard = key_store.update_lock.lock().await;
     let wrapped = key_store
         .hsm
@@ -107,20 +108,21 @@ pub(crate) async fn replacement_batch(
         .await
         .map_err(adapters::hsm_error)?;
     fail_point("shares-wrapped");
+
     Ok(StoredBatch {
         checks: vec![
             (core_key(SEAL_CONFIG), Precondition::ModIndex(config_index)),
             (core_key(RECOVERY_KEY), Precondition::ModIndex(key_index)),
         ],
         puts: vec![
-            (core_key(SEAL_CONFIG), config.into()),
+            (core_key(SEAL_CONFIG), config_json.into()),
             (core_key(RECOVERY_KEY), wrapped.into()),
         ],
         ..StoredBatch::default()
     })
 }
 
-/// Encrypts the keyring by a new root key. The keys in it stay.
+/// Re-encrypts the keyring with a new root key. The keys in the keyring do not change.
 pub(crate) async fn rotate_root_key(
     key_store: &KeyStore,
     request_id: &RequestId,
@@ -129,7 +131,7 @@ pub(crate) async fn rotate_root_key(
     let mut id = request_id.derive_step("root key");
     loop {
         let guard = key_store.update_lock.lock().await;
-        // Before the keys are read: whoever replaces them meanwhile is noticed.
+        // Read the indexes before the keys, so that a concurrent replacement fails the checks.
         let (keyring_index, _) = read_core_row(key_store, KEYRING).await?;
         let (root_key_index, _) = read_core_row(key_store, ROOT_KEY).await?;
         let stored = SealBundle::from_state(&key_store.raft.state())
@@ -139,12 +141,14 @@ pub(crate) async fn rotate_root_key(
             .open_with_root_key(&key_store.hsm)
             .await
             .map_err(open_error)?;
+
         let root_key = RootKey::generate().map_err(|error| keyring_error(error.into()))?;
         let encrypted = keyring.encrypt(&root_key).map_err(keyring_error)?;
         let wrap = |name, plaintext| key_store.hsm.wrap_core(name, plaintext);
         let wrapped_root_key = wrap(ROOT_KEY, root_key.as_ref()).await;
         let wrapped_keyring = wrap(KEYRING, &encrypted).await;
         drop(guard);
+
         let mut command = adapters::to_command(StoredBatch {
             request_id: id.bytes(),
             seen_at: id.first_seen_index(),
@@ -165,9 +169,10 @@ pub(crate) async fn rotate_root_key(
             ..StoredBatch::default()
         });
         command.restores = stored.restores;
+
         let applied = key_store.raft.propose_maintenance(command, deadline).await;
         match adapters::to_committed(applied.map_err(adapters::propose_error)?) {
-            // Somebody else has changed it, or an earlier copy of this request had to decide again.
+            // The keys changed concurrently, or an earlier copy of this request already failed this check.
             Err(StoreError::CheckFailed) if Instant::now() < deadline => id = id.derive_retry(),
             Err(error) => return Err(error.into()),
             Ok(_) => {

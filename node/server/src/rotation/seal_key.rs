@@ -1,21 +1,20 @@
-//! Replacing the HSM's key by another one while the cluster runs.
+//! Rotates the seal key while the cluster is running.
 //!
-//! Steps, each in the log, so that any later leader goes on from there:
-//! 1. the intent: which key it will be;
-//! 2. the key exists, is proven by its canary, and is on record as *prepared*: it wraps nothing yet;
-//! 3. every member has found it in its HSM, and has said so;
-//! 4. one command has it take over: it wraps the root key, the recovery key and the keyring. With it come a new root key, a new barrier
-//!    key and a new CA, so that the old HSM key and an old disk together tell nothing of what is written from now on, and make no node;
-//! 5. what the old key wraps is wrapped by the new one, in the background ([`rotation`]).
+//! Each step is recorded in the log, so that any later leader can continue:
+//! 1. The intent records which key will be used.
+//! 2. The key exists, is verified by its canary, and is recorded as *prepared*. It wraps nothing yet.
+//! 3. Every member records that it has found the key in its HSM.
+//! 4. One command activates the key, which then wraps the root key, the recovery key and the keyring. The command also brings a new root key, barrier key and CA, so that the old HSM key and an old disk together reveal nothing that is written later, and cannot be used to impersonate a node.
+//! 5. Values that the old key wraps are rewrapped in the background ([`run_rewrap`](super::run_rewrap)).
 //!
-//! Until step 4 the change can be cancelled or given up ([`key_change`](super::key_change)).
+//! Until step 4, the change can be cancelled or abandoned ([`key_change`](super::key_change)).
 //!
-//! A cluster gains, loses and changes seals by the same steps: the new key has a part in each seal that it is to have.
+//! Seals are added, removed and replaced by the same steps: the new key has a part in each seal that the cluster will use.
 //!
 //! Invariants
-//! - A seal is added or removed only when all members are configured alike: while that is rolled out, old and new ones lead in turn.
-//! - Nothing is wrapped by a key that a member's HSM does not have.
-//! - Old keys stay on record and open old values, and snapshots, for as long as the HSM has them. Keys in the HSM are never deleted.
+//! - A seal is added or removed only when all members are configured alike, because nodes with old and new configurations take turns leading during a rollout.
+//! - Nothing is wrapped with a key that a member's HSM does not have.
+//! - Old keys stay on record and decrypt old values and snapshots for as long as the HSM has them. Keys in the HSM are never deleted.
 
 use std::{
     sync::Arc,
@@ -24,7 +23,9 @@ use std::{
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::{clock, errors::format_chain};
-use strongroom_core::{ports::ClusterError, request_id::RequestId, seal_wrap};
+use strongroom_core::{
+    ports::ClusterError, request_id::RequestId, seal_wrap, storage::StorageError,
+};
 use strongroom_raft::{Raft, fail_point};
 use strongroom_seal::{
     config::{SealConfig, SealKey},
@@ -35,7 +36,7 @@ use strongroom_seal::{
 };
 
 use super::{
-    self as rotation,
+    add_term, change_keyring,
     failure_log::FailureLog,
     key_change::{
         KeyChangeStep, drop_pending_key, is_abandoned, members_failing_proof, plan_next_step,
@@ -57,13 +58,13 @@ use crate::{
 
 /// How often the seal key's state is polled; a request for a new key ends the wait early.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How long who has asked for a new key waits for it to take over.
+/// How long a rotation request waits for the new key to become active.
 const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// After a rekey.
-const NEEDS_UNSEAL_KEYS: &str = "the new seal key becomes active when every node has received the current unseal keys (`operator unseal`, \
-    even if the node is unsealed)";
+/// Why activation is waiting after a rekey.
+const NEEDS_UNSEAL_KEYS: &str = "the new seal key becomes active when every node has received the \
+    current unseal keys (`operator unseal`, even if the node is unsealed)";
 
-/// Takes part in the replacement of the seal key, and leads it while this node leads. Runs as long as the node.
+/// Takes part in seal key rotations, and drives them while this node leads. Runs for the lifetime of the node.
 pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
     let mut last_reason = String::new();
     let mut failure_log = FailureLog::default();
@@ -77,6 +78,7 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
         let Some(active_core) = rotation.serving.active_core() else {
             continue;
         };
+
         let published = publish_key_record(
             &rotation.host,
             &rotation.cluster,
@@ -92,13 +94,14 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
         };
         let (reason, is_error) = match outcome {
             Ok(waits_for) => (waits_for, false),
-            // A restore has come in between.
+            // A restore has replaced the data in the meantime.
             Err(_) if !active_core.matches_state(&rotation.cluster.raft.state()) => continue,
             Err(reason) => (Some(reason), true),
         };
         rotation.blocked_reason.store(reason.clone().map(Arc::new));
+
         let reason = reason.unwrap_or_default();
-        // Once per cause, or it fills the log.
+        // Log each cause once, so that it does not flood the log.
         if let Some(reason) =
             failure_log.failure_to_report(is_error.then(|| reason.clone()), Instant::now())
         {
@@ -110,7 +113,7 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
     }
 }
 
-/// Takes the next step, if there is one; `Some`: what it waits for. `inherits`: this process has not prepared a key yet.
+/// Takes the next step, if there is one. Returns what the rotation is waiting for, if anything. `may_inherit_key` is true until this process has prepared a key itself.
 async fn advance(
     rotation: &SealKeyRotation,
     active_core: &ActiveCore,
@@ -121,57 +124,41 @@ async fn advance(
     let recorded = key_history::record(active_core.core.storage(), &config).await;
     recorded.map_err(error_text)?;
     let seals = rotation.host.hsm.seals();
-    let differing_members = || {
-        members_not_matching(&rotation.key_store, active_core, |member_record| {
-            member_record.seals == seals
-        })
-    };
+
+    // A key is prepared: abandon or activate it.
     if let Some(key) = config.prepared() {
-        // After break-glass, a new seal may have the name of the one that the key was lost with.
+        // After break-glass, a new seal may have the same name as the lost seal that held the key.
         let is_lost = *may_inherit_key
             && rotation.host.hsm.has_break_glass_key(&config)
             && rotation.key_store.bundle.load().config == config
             && !rotation.host.hsm.has_key(key.version);
         if is_lost
-            || (key.seals() != seals && differing_members().await.map_err(error_text)?.is_empty())
+            || (key.seals() != seals
+                && members_with_other_seals(rotation, active_core, &seals)
+                    .await
+                    .map_err(error_text)?
+                    .is_empty())
             || is_abandoned(&rotation.reporter, &config, key).await
         {
             return abandon(&rotation.cluster.raft, &rows, &config, key).await;
         }
         return activate(rotation, active_core, &rows, &config, key).await;
     }
+
     let intent = rows.intent()?;
     if let Some(intent) = &intent
         && is_abandoned(&rotation.reporter, &config, intent).await
     {
         return abandon(&rotation.cluster.raft, &rows, &config, intent).await;
     }
-    let allowed = rotation
-        .host
-        .seals
-        .borrow()
-        .require_feature_level(config.level());
-    if let Err(reason) = allowed {
+    if let Some(reason) = seal_change_blocker(rotation, active_core, &config, &seals).await? {
         return Ok(Some(reason));
     }
-    if rotation.host.hsm.has_other_seals(&config) && !rotation.host.hsm.is_migration(&config) {
-        let differing_members = differing_members().await.map_err(error_text)?;
-        if !differing_members.is_empty() {
-            return Ok(Some(format!(
-                "the cluster changes to the seals {} when every node is configured for them; waiting for {}",
-                seals.join(", "),
-                differing_members.join(", ")
-            )));
-        }
-    }
+
+    // There is no intent yet: record one if the configuration calls for a new key.
     let Some(intent) = intent else {
-        let step = match rotation
-            .host
-            .hsm
-            .plan_next(&config, false)
-            .await
-            .map_err(error_text)?
-        {
+        let planned = rotation.host.hsm.plan_next(&config, false).await;
+        let step = match planned.map_err(error_text)? {
             Some(intent) => Some(KeyChangeStep::Intent(Box::new(intent))),
             None => plan_next_step(&rotation.reporter, &rows, &config).await?,
         };
@@ -185,7 +172,7 @@ async fn advance(
                     COMMIT_TIMEOUT,
                 )
                 .await?;
-                // Its row has a log index now.
+                // Start over to read the intent's row with its new log index.
                 Box::pin(advance(rotation, active_core, may_inherit_key)).await
             }
             Some(KeyChangeStep::Rewrapped) => Ok(None),
@@ -197,6 +184,8 @@ async fn advance(
                 .map(|()| None),
         };
     };
+
+    // There is an intent: create its key.
     if !load_recovery_key_as_unseal_key(&rotation.cluster.raft, &rotation.host).await? {
         return Ok(Some(format!(
             "{NEEDS_UNSEAL_KEYS}; waiting for {} first",
@@ -213,12 +202,53 @@ async fn advance(
     .await?;
     fail_point("seal-prepared");
     *may_inherit_key = false;
-    // This node finds it now, too.
+    // Wake this task, so that this node records the prepared key at once.
     rotation.wakeup.notify_one();
     Ok(None)
 }
 
-/// Gives up `key`, which is prepared or the intent.
+/// Returns the names of the members that have not recorded `seals` as their enabled seals.
+async fn members_with_other_seals(
+    rotation: &SealKeyRotation,
+    active_core: &ActiveCore,
+    seals: &[String],
+) -> Result<Vec<String>, StorageError> {
+    members_not_matching(&rotation.key_store, active_core, |record| {
+        record.seals == seals
+    })
+    .await
+}
+
+/// Returns why the cluster cannot change to this node's `seals` yet: its feature level is too low, or members are configured differently.
+async fn seal_change_blocker(
+    rotation: &SealKeyRotation,
+    active_core: &ActiveCore,
+    config: &SealConfig,
+    seals: &[String],
+) -> Result<Option<String>, String> {
+    let host = &rotation.host;
+    let allowed = host.seals.borrow().require_feature_level(config.level());
+    if let Err(reason) = allowed {
+        return Ok(Some(reason));
+    }
+
+    if host.hsm.has_other_seals(config) && !host.hsm.is_migration(config) {
+        let differing_members = members_with_other_seals(rotation, active_core, seals)
+            .await
+            .map_err(error_text)?;
+        if !differing_members.is_empty() {
+            return Ok(Some(format!(
+                "the cluster changes to the seals {} when every node is configured for them; \
+                 waiting for {}",
+                seals.join(", "),
+                differing_members.join(", ")
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// Abandons `key`, which is either the prepared key or the intent.
 async fn abandon(
     raft: &Raft,
     rows: &CoreRows,
@@ -234,7 +264,7 @@ async fn abandon(
     Ok(None)
 }
 
-/// Steps 3 and 4, for the prepared `key`; `Some`: what they wait for.
+/// Steps 3 and 4: activates the prepared `key` once every member has it. Returns what activation is waiting for, if anything.
 async fn activate(
     rotation: &SealKeyRotation,
     active_core: &ActiveCore,
@@ -248,9 +278,11 @@ async fn activate(
             .map_err(error_text)?
     {
         return Ok(Some(format!(
-            "the new seal key cannot be used for direct seal wrap: {reason}; it becomes active when {user}"
+            "the new seal key cannot be used for direct seal wrap: {reason}; it becomes active \
+             when {user}"
         )));
     }
+
     let pending_members = members_not_matching(&rotation.key_store, active_core, |member_record| {
         member_record.prepared == key.version
     })
@@ -265,17 +297,20 @@ async fn activate(
             pending_members.join(", ")
         )));
     }
+
     if pending_members.is_empty() {
         pending_members = members_failing_proof(&rotation.reporter, key).await;
     }
     if !pending_members.is_empty() {
         return Ok(Some(format!(
-            "the new key `{}` becomes active when every node has found it in its HSM; waiting for {}",
+            "the new key `{}` becomes active when every node has found it in its HSM; waiting for \
+             {}",
             key.label,
             pending_members.join(", ")
         )));
     }
-    // Who sees the commit before this returns must not take the waiting for the reason of a failure.
+
+    // Clear the reason first: a request that sees the commit before this returns must not mistake it for the cause of a failure.
     rotation.blocked_reason.store(None);
     fail_point("seal-found");
     commit_activation(
@@ -289,18 +324,19 @@ async fn activate(
     Ok(None)
 }
 
-/// Has all seals wrap a keyring that a restore or DR replication stored while one was away.
+/// Wraps the keyring with all seals, if a restore or DR replication stored it while one was unavailable.
 async fn complete_keyring(key_store: &KeyStore, rows: &CoreRows) -> Result<(), String> {
     if !is_partial(rows.require(KEYRING)?) {
         return Ok(());
     }
-    let (id, deadline) = (RequestId::random(), Instant::now() + COMMIT_TIMEOUT);
-    rotation::change_keyring(key_store, &id, deadline, |_| Ok(()))
+    let id = RequestId::random();
+    let deadline = Instant::now() + COMMIT_TIMEOUT;
+    change_keyring(key_store, &id, deadline, |_| Ok(()))
         .await
         .map_err(error_text)
 }
 
-/// Step 1.
+/// Step 1: commits the intent.
 async fn record_intent(
     raft: &Raft,
     rows: &CoreRows,
@@ -319,7 +355,7 @@ async fn record_intent(
     Ok(())
 }
 
-/// Step 2.
+/// Step 2: creates or finds the intent's key, and records it as prepared. A permanent failure drops the intent.
 async fn prepare_key(
     raft: &Raft,
     hsm: &Hsm,
@@ -352,17 +388,18 @@ async fn prepare_key(
             change.puts.push((SEAL_CONFIG, config));
             Ok(())
         }
-        // It may have been made, and is found by the next attempt.
+        // The key may have been created; keep the intent, so that the next attempt finds it.
         Err(error) if is_retryable(&error) => return Err(error_text(error)),
         Err(error) => Err(error_text(error)),
     };
+
     let committed = rows
         .commit(raft, change, &RequestId::random(), COMMIT_TIMEOUT)
         .await;
     outcome.and(committed)
 }
 
-/// Whether an HSM that says so today may do what it is asked tomorrow.
+/// Whether the HSM operation may succeed if it is retried later.
 fn is_retryable(error: &HsmError) -> bool {
     !matches!(
         error,
@@ -373,7 +410,7 @@ fn is_retryable(error: &HsmError) -> bool {
     )
 }
 
-/// Step 4.
+/// Step 4: commits the activation of the prepared key, together with a new root key, barrier key and CA.
 async fn commit_activation(
     cluster: &NodeClusterHandle,
     key_store: &KeyStore,
@@ -386,13 +423,15 @@ async fn commit_activation(
     else {
         return Ok(());
     };
+
     let hsm = &key_store.hsm;
     let change = {
         let _guard = key_store.update_lock.lock().await;
-        // Opening the keys in `rows` would put them in the place of the restored ones.
+        // Opening the keys in `rows` would replace the restored ones.
         if !active_core.matches_state(&cluster.raft.state()) {
             return Err("a restore has replaced the data".to_owned());
         }
+
         let new_config = hsm
             .rewrap_older_keys(&new_config, clock::now_ms())
             .await
@@ -402,19 +441,23 @@ async fn commit_activation(
             .open_with_root_key(hsm)
             .await
             .map_err(error_text)?;
-        let recovery_key = rows.require(RECOVERY_KEY)?;
-        let recovery_key = hsm.unwrap_core(RECOVERY_KEY, recovery_key).await;
-        let recovery_key = recovery_key.map_err(error_text)?;
+        let wrapped_recovery_key = rows.require(RECOVERY_KEY)?;
+        let recovery_key = hsm
+            .unwrap_core(RECOVERY_KEY, wrapped_recovery_key)
+            .await
+            .map_err(error_text)?;
+
         let root_key = RootKey::generate().map_err(error_text)?;
         if !ReplicationState::of(&keyring)
             .map_err(error_text)?
             .is_secondary()
         {
-            rotation::add_term(active_core, &mut keyring).map_err(error_text)?;
+            add_term(active_core, &mut keyring).map_err(error_text)?;
         }
         let ca = cluster_tls::generate_ca(&cluster.id).map_err(error_text)?;
         keyring.prepare_ca(&ca.certificate, &ca.key);
         let keyring = keyring.encrypt(&root_key).map_err(error_text)?;
+
         let mut wrapped = vec![(SEAL_CONFIG, new_config.to_json().map_err(error_text)?)];
         for (name, plaintext) in [
             (ROOT_KEY, root_key.as_ref()),
@@ -430,6 +473,7 @@ async fn commit_activation(
             deletes: Vec::new(),
         }
     };
+
     rows.commit(&cluster.raft, change, &RequestId::random(), COMMIT_TIMEOUT)
         .await?;
     fail_point("seal-taken-over");
@@ -453,7 +497,7 @@ fn names_former_key(config: &SealConfig, configured: &[ConfiguredKey]) -> bool {
     })
 }
 
-/// Has the seal key replaced by a new one; `Some`: what that waits for. Once for each `request`, however often it comes.
+/// Starts a seal key rotation and waits for the new key to become active. Returns what the rotation is still waiting for, if anything. Starts only one rotation per `request_id`, however often the request is retried.
 pub(crate) async fn request_rotation(
     rotation: &SealKeyRotation,
     request_id: &RequestId,
@@ -463,6 +507,8 @@ pub(crate) async fn request_rotation(
     if !rotation.cluster.raft.watch().borrow().is_ready_leader {
         return Err(ClusterError::NotLeader);
     }
+
+    // `version` stays 0 if this call records no intent, as on a retry of the request.
     let mut version = 0;
     let earlier_outcome = rotation.cluster.raft.outcome(request_id.bytes()).await;
     if earlier_outcome
@@ -472,19 +518,21 @@ pub(crate) async fn request_rotation(
         let rows = CoreRows::read(&rotation.cluster.raft).map_err(unavailable)?;
         let config = rows.config().map_err(unavailable)?;
         if config.prepared().is_some() || rows.intent().map_err(unavailable)?.is_some() {
-            let reason = "a seal key rotation is already in progress; sys/sealwrap/rewrap shows its progress, and DELETE sys/rotate/seal \
-                cancels it";
+            let reason = "a seal key rotation is already in progress; sys/sealwrap/rewrap shows \
+                its progress, and DELETE sys/rotate/seal cancels it";
             return Err(ClusterError::Refused(reason.to_owned()));
         }
         if rotation.host.hsm.has_other_seals(&config) {
-            let reason = "the leader is configured with different seals than the cluster uses; that migration already creates a new seal key";
+            let reason = "the leader is configured with different seals than the cluster uses; \
+                that migration already creates a new seal key";
             return Err(ClusterError::Refused(reason.to_owned()));
         }
         if names_former_key(&config, &rotation.host.hsm.configured_keys()) {
-            let reason = "the leader is configured with a previous seal key; configure the active one, or wait until the cluster has changed \
-                back";
+            let reason = "the leader is configured with a previous seal key; configure the active \
+                one, or wait until the cluster has changed back";
             return Err(ClusterError::Refused(reason.to_owned()));
         }
+
         let planned = rotation.host.hsm.plan_next(&config, true).await;
         let planned = planned.map_err(|error| {
             let reason = format_chain(&error);
@@ -494,6 +542,7 @@ pub(crate) async fn request_rotation(
                 ClusterError::Refused(reason)
             }
         })?;
+
         if let Some(intent) = planned {
             version = intent.version;
             record_intent(
@@ -507,6 +556,8 @@ pub(crate) async fn request_rotation(
             .map_err(unavailable)?;
         }
     }
+
+    // Poll until the key is active, the rotation is dropped, or the wait times out.
     let wait_deadline = deadline.min(Instant::now() + ACTIVATION_TIMEOUT);
     let mut is_dropped = false;
     loop {
@@ -516,23 +567,21 @@ pub(crate) async fn request_rotation(
         let config = rows.config().map_err(unavailable)?;
         let is_prepared = config.prepared().is_some();
         let blocked_reason = rotation.blocked_reason.load_full();
-        match (
-            is_prepared || rows.intent().map_err(unavailable)?.is_some(),
-            blocked_reason,
-        ) {
+        let is_pending = is_prepared || rows.intent().map_err(unavailable)?.is_some();
+        match (is_pending, blocked_reason) {
             (false, _)
                 if version > 0 && config.active().is_some_and(|key| key.version >= version) =>
             {
                 return Ok(None);
             }
             (false, None) if version == 0 => return Ok(None),
-            // The reason is stored right after the intent is dropped.
+            // The reason is stored just after the intent is dropped, so poll once more.
             (false, None) if !std::mem::replace(&mut is_dropped, true) => {}
             (false, None) => {
                 let reason = "the seal key rotation was canceled";
                 return Err(ClusterError::Refused(reason.to_owned()));
             }
-            // The intent was given up.
+            // The intent was abandoned.
             (false, Some(reason)) => return Err(ClusterError::Refused(reason.to_string())),
             (true, blocked_reason) if Instant::now() >= wait_deadline => {
                 let reason = blocked_reason.map_or_else(

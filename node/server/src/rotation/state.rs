@@ -1,4 +1,4 @@
-//! What the task that replaces the seal key shares with operators' requests.
+//! The state that the seal key rotation task shares with operators' requests.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ pub(crate) struct SealKeyRotation {
     pub(crate) key_store: Arc<KeyStore>,
     pub(crate) serving: Arc<ServingHandle>,
     pub(crate) reporter: Arc<KeyReporter>,
-    /// Wakes the task: a request waits for a new seal key, or the keys have changed.
+    /// Wakes the task when a request is waiting for a new seal key, or the keys have changed.
     pub(crate) wakeup: Arc<Notify>,
-    /// What the change waits for.
+    /// What the change is waiting for, or why its last step failed.
     pub(crate) blocked_reason: ArcSwapOption<String>,
 }

@@ -1,7 +1,6 @@
 //! Retests the audit devices of a node that cannot audit, and transfers its leadership to a healthy node.
 //!
-//! Such a node fails its health check. It then gets no request that would show its recovery, and a load balancer that looks for the
-//! active node would find none.
+//! Such a node fails its health check. It then receives no request that would reveal its recovery, and a load balancer that looks for the active node would find none.
 
 use std::{
     sync::Arc,
@@ -15,13 +14,13 @@ use super::transfer;
 use crate::handles::{NodeClusterHandle, ServingHandle};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Time that another node's health check may take.
+/// Timeout for another node's health check.
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
-/// Between attempts to transfer leadership.
+/// The delay between two attempts to transfer leadership.
 const TRANSFER_RETRY_DELAY: Duration = Duration::from_secs(10);
 const HEALTH_PATH: &str = "/v1/sys/health?standbyok=true";
 
-/// Never returns.
+/// Polls for failing audit devices. Never returns.
 pub(crate) async fn run(cluster: Arc<NodeClusterHandle>, serving: Arc<ServingHandle>) {
     let mut next_attempt = Instant::now();
     loop {
@@ -38,7 +37,7 @@ pub(crate) async fn run(cluster: Arc<NodeClusterHandle>, serving: Arc<ServingHan
     }
 }
 
-/// Leadership stays here if no other node is healthy, so that it does not circle in a cluster that cannot audit anywhere.
+/// Transfers leadership only to a healthy node, so that leadership does not keep moving in a cluster where no node can audit.
 async fn fail_over(cluster: &NodeClusterHandle) {
     let check = |member| {
         transfer::is_healthy(
@@ -49,7 +48,11 @@ async fn fail_over(cluster: &NodeClusterHandle) {
         )
     };
     let on_failure = |to: String, error: TransferError| {
-        tracing::warn!(to, error = %format_chain(&error), "no audit device works, and transferring leadership failed");
+        tracing::warn!(
+            to,
+            error = %format_chain(&error),
+            "no audit device works, and transferring leadership failed"
+        );
     };
     let candidates = transfer::candidates(cluster);
     if let Some(to) =

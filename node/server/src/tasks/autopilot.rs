@@ -17,10 +17,10 @@ use strongroom_raft::{
 
 use crate::handles::{NodeClusterHandle, ServingHandle};
 
-/// The leader looks this often whether the settings are still those it goes by.
+/// How often the leader reloads the stored autopilot configuration.
 const CONFIG_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// `sys/step-down`.
+/// Handles `sys/step-down`.
 pub(crate) async fn step_down(
     raft: &Raft,
     to: Option<String>,
@@ -33,7 +33,7 @@ pub(crate) async fn step_down(
         .map_err(transfer_error)
 }
 
-/// `sys/storage/raft/remove-peer`, `promote` and `demote`. A leader whom it concerns makes another one first.
+/// Handles `sys/storage/raft/remove-peer`, `promote` and `demote`. If the change targets the leader, it transfers leadership and returns `NotLeader`.
 pub(crate) async fn change_peer(
     raft: &Raft,
     change: PeerChange,
@@ -94,7 +94,7 @@ fn membership_error(error: MembershipError) -> ClusterError {
     }
 }
 
-/// The operator's settings in Raft's terms.
+/// Converts the API's autopilot configuration to Raft's.
 pub(crate) fn to_raft_settings(config: &AutopilotConfig) -> RaftAutopilotSettings {
     RaftAutopilotSettings {
         cleanup_dead_servers: config.cleanup_dead_servers,
@@ -109,8 +109,7 @@ pub(crate) fn to_raft_settings(config: &AutopilotConfig) -> RaftAutopilotSetting
     }
 }
 
-/// Keeps Raft's autopilot at the stored settings whenever this node leads, and ends what only a leader may have in progress once
-/// another one does.
+/// Applies the stored autopilot configuration while this node leads, and cancels leader-only operations in progress once another node leads.
 pub(crate) async fn follow_leadership(
     cluster: Arc<NodeClusterHandle>,
     serving: Arc<ServingHandle>,
@@ -122,11 +121,13 @@ pub(crate) async fn follow_leadership(
         let has_other_leader = current_role
             .leader
             .is_some_and(|leader| leader != cluster.raft_id);
-        if let Some(core) = serving.core().filter(|_| has_other_leader) {
+        if has_other_leader && let Some(core) = serving.core() {
             core.attempts().cancel_all().await;
         }
-        let is_leader = current_role.is_ready_leader;
-        if let Some(core) = serving.core().filter(|_| is_leader) {
+
+        if current_role.is_ready_leader
+            && let Some(core) = serving.core()
+        {
             match AutopilotConfig::load(core.storage()).await {
                 Ok((config, _)) => {
                     cluster.raft.set_autopilot(to_raft_settings(&config));
@@ -141,7 +142,8 @@ pub(crate) async fn follow_leadership(
                 }
             }
         }
-        // A time-out only means: look again.
+
+        // A timeout only triggers the next check.
         if let Ok(Err(_stopped)) = tokio::time::timeout(CONFIG_POLL_INTERVAL, role.changed()).await
         {
             return;
@@ -149,7 +151,7 @@ pub(crate) async fn follow_leadership(
     }
 }
 
-/// The version a member counts as.
+/// The version that autopilot uses for a member: its `upgrade_version` if set, otherwise its own.
 pub(crate) fn upgrade_version(info: &PeerInfo) -> String {
     if info.upgrade_version.is_empty() {
         info.version.clone()
@@ -158,7 +160,7 @@ pub(crate) fn upgrade_version(info: &PeerInfo) -> String {
     }
 }
 
-/// The leader's view in the API's terms.
+/// Converts the leader's autopilot status for the API.
 pub(crate) fn to_api_state(status: AutopilotStatus, now_ms: u64) -> AutopilotState {
     let names = |ids: &[u64]| -> Vec<String> {
         let name_of = |id: &u64| {

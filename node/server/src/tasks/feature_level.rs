@@ -3,8 +3,8 @@
 //! Needs no HSM, so a node whose HSM is unavailable is protected from a downgrade too.
 //!
 //! Invariants
-//! - This node writes nothing of a level that is not on record in its data directory.
-//! - A node that meets a level that it does not support exits.
+//! - This node writes nothing in the formats of a level that is not recorded in its data directory.
+//! - A node that encounters a level that it does not support exits.
 
 use std::{path::Path, time::Duration};
 
@@ -21,17 +21,22 @@ use crate::handles::{KeyStore, ServingHandle};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-// The crates do not know each other, so each states the levels that it supports.
+// These crates do not depend on each other, so each declares the levels that it supports. They must agree.
 const _: () = {
-    let (raft, seal) = (
-        strongroom_raft::FEATURE_LEVELS,
-        strongroom_seal::config::FEATURE_LEVELS,
-    );
+    let raft = strongroom_raft::FEATURE_LEVELS;
+    let seal = strongroom_seal::config::FEATURE_LEVELS;
     assert!(*raft.start() == MIN_LEVEL && *raft.end() == MAX_LEVEL);
     assert!(*seal.start() == MIN_LEVEL && *seal.end() == MAX_LEVEL);
 };
 
-/// Records `level` in data directory `dir`. Returns the level on record, which may be higher.
+/// Identifies one version of the stored seal configuration.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct ConfigVersion {
+    restores: u64,
+    index: u64,
+}
+
+/// Records `level` in the data directory `dir`. Returns the recorded level, which may be higher.
 pub(crate) async fn record(dir: &Path, level: u32) -> Result<u32, String> {
     let dir = dir.to_owned();
     let write = move || strongroom_raft::record_feature_level(&dir, level);
@@ -41,7 +46,7 @@ pub(crate) async fn record(dir: &Path, level: u32) -> Result<u32, String> {
         .map_err(|error| format_chain(&error))
 }
 
-/// Returns only when the node must exit, with the reason.
+/// Polls the feature level in the state. Returns only when the node must exit, with the reason.
 pub(crate) async fn follow(
     dir: &Path,
     identity: &strongroom_raft::RaftIdentity,
@@ -49,11 +54,13 @@ pub(crate) async fn follow(
     serving: &ServingHandle,
 ) -> String {
     let key = core_key(SEAL_CONFIG);
-    // The count of restores and the log index of the row that `level` is from.
-    let (mut last_seen, mut level) = (None, MIN_LEVEL);
+    // The version of the seal configuration that `level` was read from.
+    let mut last_seen: Option<ConfigVersion> = None;
+    let mut level = MIN_LEVEL;
     let mut last_error = String::new();
     let mut scrubs = 0;
     loop {
+        // After each scrub, refresh the startup files, which have no checksums.
         let previous_scrubs =
             std::mem::replace(&mut scrubs, key_store.raft.integrity_stats().scrubs);
         if previous_scrubs != scrubs
@@ -61,20 +68,25 @@ pub(crate) async fn follow(
         {
             tracing::warn!(%error, "node.json and seal.json were not rewritten after the scrub");
         }
+
         let restores = key_store.raft.state().restores();
         // A failed read means a restore or a shutdown; storage failures are reported by Raft.
         if let Ok(Some((index, json))) = key_store.raft.get_at(restores, &key).await
-            && last_seen != Some((restores, index))
+            && last_seen != Some(ConfigVersion { restores, index })
         {
             match SealConfig::from_json(&json) {
-                Ok(config) => (last_seen, level) = (Some((restores, index)), config.level()),
+                Ok(config) => {
+                    last_seen = Some(ConfigVersion { restores, index });
+                    level = config.level();
+                }
                 Err(error @ (SealConfigError::Level { .. } | SealConfigError::Format { .. })) => {
                     return error.to_string();
                 }
-                // Reported by the task that follows the keys.
+                // The keyring task reports these.
                 Err(SealConfigError::Parse(_) | SealConfigError::Content(_)) => {}
             }
         }
+
         let recorded_level = key_store.raft.recorded_level();
         let recorded = if level > recorded_level {
             record(dir, level).await
@@ -84,7 +96,7 @@ pub(crate) async fn follow(
         match recorded {
             Ok(recorded) => {
                 if let Some(active_core) = serving.current.load_full()
-                    && last_seen.is_some_and(|(restores, _)| restores == active_core.restores)
+                    && last_seen.is_some_and(|seen| seen.restores == active_core.restores)
                 {
                     active_core.core.storage().raise_feature_level(level);
                 }

@@ -1,4 +1,4 @@
-//! Follows the keyring in the state, so that this node works by the newest keys.
+//! Follows the keyring in the state, so that this node uses the newest keys.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -17,10 +17,10 @@ use crate::{
     },
 };
 
-/// How often the state is polled for new keys; `NodeKeys::wanted` ends the wait early.
+/// How often the state is polled for new keys; [`NodeKeys::refresh_requested`] ends the wait early.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Follows the keys in the state until a restore replaces all data. Never returns.
+/// Follows the keys in the state. Never returns: the caller drops it when a restore replaces the data.
 pub(crate) async fn follow(
     host: &HostHandle,
     key_store: &KeyStore,
@@ -28,13 +28,14 @@ pub(crate) async fn follow(
     seal_key_wakeup: &Notify,
     keys: &NodeKeys,
 ) {
-    // Why the newest keys do not open.
+    // Why the newest keys cannot be decrypted.
     let mut last_error: Option<String> = None;
     loop {
         tokio::select! {
             () = keys.refresh_requested.notified() => {}
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
+
         let Err(reason) = load_newer_keys(host, key_store, seal_key_wakeup, keys).await else {
             if last_error.take().is_some() {
                 serving.unavailable_reason.store(None);
@@ -43,6 +44,7 @@ pub(crate) async fn follow(
             }
             continue;
         };
+
         key_store.are_stale.store(true, Ordering::Relaxed);
         if last_error.as_ref() != Some(&reason) {
             tracing::error!("{reason}");
@@ -55,7 +57,7 @@ pub(crate) async fn follow(
     }
 }
 
-/// Takes over what is newer in the state than the keys in use.
+/// Switches to the keys in the state if they are newer than those in use.
 async fn load_newer_keys(
     host: &HostHandle,
     key_store: &KeyStore,
@@ -65,10 +67,11 @@ async fn load_newer_keys(
     let describe_failure = |reason: String| {
         format!("the cluster's keys were rotated; decrypting the new keys: {reason}")
     };
+
     let _guard = key_store.update_lock.lock().await;
     let current = key_store.bundle.load_full();
     let stored = match SealBundle::from_state(&key_store.raft.state()) {
-        // The node stops.
+        // The node is stopping.
         Err(BundleError::State(StateError::Closed)) => return Ok(()),
         Err(error @ BundleError::State(_)) => return Err(format_chain(&error)),
         stored => stored.map_err(|error| describe_failure(format_chain(&error)))?,
@@ -80,22 +83,27 @@ async fn load_newer_keys(
     let Some(newer) = stored.filter(is_newer) else {
         return Ok(());
     };
+
     let keyring = newer.open(&host.hsm).await;
     let keyring = keyring.map_err(|error| describe_failure(format_chain(&error)))?;
     if newer.config != current.config {
-        // Whatever was wrapped before was wrapped by another key.
+        // The cached data keys were wrapped with another seal key.
         keys.wrapper.clear().await;
     }
     key_store
         .identity
         .reload_cas(&keyring)
         .map_err(|error| describe_failure(format_chain(&error)))?;
+
     let term = keyring.active_term();
     keys.replace(keyring, &newer);
     fail_point("keys-opened");
     if let Err(error) = newer.save(&host.config.storage.path) {
-        // The copy in the state is newer, so that the next start does without.
-        tracing::error!(error = %format_chain(&error), "the new seal data could not be written to disk");
+        // Not fatal: the next startup finds the newer copy in the state.
+        tracing::error!(
+            error = %format_chain(&error),
+            "the new seal data could not be written to disk"
+        );
     }
     key_store.bundle.store(Arc::new(newer));
     seal_key_wakeup.notify_one();

@@ -1,7 +1,6 @@
 //! Decides when a node that has just joined reports itself healthy.
 //!
-//! An orchestrator that replaces machines stops the next old node as soon as the new one passes its health check. So the check fails
-//! while losing a voter would cost the quorum and a pending promotion or demotion is about to change that. The node serves requests meanwhile.
+//! An orchestrator that replaces machines stops the next old node as soon as the new one passes its health check. So the check fails while losing a voter would cost the quorum and a pending promotion or demotion is about to change that. The node still serves requests in the meantime.
 //!
 //! Invariants
 //! - Once ready, a node stays ready.
@@ -17,17 +16,16 @@ use tokio::sync::{Mutex, watch};
 
 /// The fewest voters that tolerate a failure.
 const MIN_REDUNDANT_VOTERS: usize = 3;
-/// For one evaluation; load balancers commonly allow a health check 2 to 5 seconds.
+/// Timeout for one evaluation; load balancers commonly allow a health check 2 to 5 seconds.
 const EVALUATION_TIMEOUT: Duration = Duration::from_millis(1800);
-/// Between evaluations when no health check asks.
+/// The delay between two background evaluations.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The release whose leader gives a newer node no vote even when quorum depends on it.
+/// The release whose leader does not promote a newer node, even when quorum depends on it.
 const VOTE_WITHHOLDING_VERSION: &str = "0.1.0";
-/// How long such a cluster must be without failure tolerance before a learner asks for a vote; autopilot's default
-/// `last_contact_threshold`, so that a restart is waited out.
+/// How long such a cluster must be without failure tolerance before a learner requests promotion. This is autopilot's default `last_contact_threshold`, so that a mere restart does not trigger it.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// See the module's description.
+/// Tracks whether this node may report itself healthy after joining.
 pub(crate) struct Readiness {
     /// Whether this process has joined the cluster, as opposed to having started as a member.
     has_joined: bool,
@@ -45,12 +43,13 @@ impl Readiness {
         }
     }
 
-    /// Whether the node is ready; asks the other members if it has not been so far.
+    /// Whether the node is ready. Queries the other members until it is.
     pub(crate) async fn check(&self, raft: &Raft) -> bool {
         let is_ready = || self.is_ready.load(Ordering::Relaxed);
         if is_ready() {
             return true;
         }
+
         let status = raft.status();
         let local_member = status.members.iter().find(|m| m.raft_id == status.raft_id);
         match local_member {
@@ -72,14 +71,14 @@ impl Readiness {
                         self.is_ready.store(true, Ordering::Relaxed);
                     }
                 };
-                // A timeout leaves it not ready.
+                // After a timeout, the node stays not ready.
                 let _ = tokio::time::timeout(EVALUATION_TIMEOUT, evaluate).await;
             }
         }
         is_ready()
     }
 
-    /// Evaluates until the node is ready, so that a much later first health check does not meet an unrelated failure.
+    /// Evaluates until the node is ready, so that a much later first health check is not affected by an unrelated failure.
     pub(crate) async fn wait_until_ready(&self, raft: &Raft) {
         while !self.is_ready.load(Ordering::Relaxed) {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -88,11 +87,16 @@ impl Readiness {
     }
 }
 
-/// The committed membership, each member with whether it is available now.
-struct MemberAvailability(Vec<(RaftMemberStatus, bool)>);
+/// The committed members and their current availability.
+struct MemberAvailability(Vec<Member>);
+
+struct Member {
+    status: RaftMemberStatus,
+    is_available: bool,
+}
 
 impl MemberAvailability {
-    /// `None` without a leader, or during a membership change.
+    /// Queries all members. Returns `None` without a leader, or during a membership change.
     async fn query(raft: &Raft) -> Option<Self> {
         let deadline = Instant::now() + EVALUATION_TIMEOUT;
         let index = raft.read_index(deadline).await.ok()?;
@@ -102,22 +106,27 @@ impl MemberAvailability {
             return None;
         }
         let reports = raft.survey(&status.members).await;
-        let available = reports
+        let members = status
+            .members
             .into_iter()
-            .map(|report| report.is_some_and(|report| report.is_available));
-        Some(Self(status.members.into_iter().zip(available).collect()))
+            .zip(reports)
+            .map(|(status, report)| Member {
+                status,
+                is_available: report.is_some_and(|report| report.is_available),
+            });
+        Some(Self(members.collect()))
     }
 
-    fn voters(&self) -> impl Iterator<Item = &(RaftMemberStatus, bool)> {
-        self.0.iter().filter(|(member, _)| member.voter)
+    fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.0.iter().filter(|member| member.status.voter)
     }
 
     fn tolerates_a_failure(&self) -> bool {
-        let available = self.voters().filter(|(_, available)| *available).count();
+        let available = self.voters().filter(|voter| voter.is_available).count();
         available > self.voters().count() / 2 + 1
     }
 
-    /// The learners that autopilot is expected to promote, by Raft id.
+    /// The learners that autopilot is expected to promote, by Raft ID.
     fn awaiting_promotion(&self) -> impl Iterator<Item = u64> {
         let is_zone_standby = |learner: &RaftMemberStatus| {
             let zone = &learner.info.redundancy_zone;
@@ -125,17 +134,22 @@ impl MemberAvailability {
             !zone.is_empty()
                 && self.voters().count() >= MIN_REDUNDANT_VOTERS
                 && voters
-                    .any(|(voter, available)| *available && voter.info.redundancy_zone == *zone)
+                    .any(|voter| voter.is_available && voter.status.info.redundancy_zone == *zone)
         };
-        let learners = self.0.iter().filter(move |(member, available)| {
-            *available && !member.voter && !member.info.non_voter && !is_zone_standby(member)
-        });
-        learners.map(|(member, _)| member.raft_id)
+        let learners = self.0.iter().filter(
+            move |Member {
+                      status,
+                      is_available,
+                  }| {
+                *is_available && !status.voter && !status.info.non_voter && !is_zone_standby(status)
+            },
+        );
+        learners.map(|member| member.status.raft_id)
     }
 
     /// Whether a voter may be stopped, or waiting would not make that any safer.
     fn is_settled(&self) -> bool {
-        // Autopilot demotes a silent one of an even number of voters.
+        // With an even number of voters, autopilot demotes an unresponsive one.
         let voters = self.voters().count();
         let awaits_demotion = voters > MIN_REDUNDANT_VOTERS && voters.is_multiple_of(2);
         self.tolerates_a_failure()
@@ -143,10 +157,9 @@ impl MemberAvailability {
     }
 }
 
-/// Gets this learner a vote from a leader of release 0.1.0 when quorum depends on it. Runs as long as the node.
+/// Gets this learner promoted by a leader of release 0.1.0 when quorum depends on it. Runs for the lifetime of the node.
 ///
-/// That leader promotes a learner of its own version only. So this one announces the leader's version as its `upgrade_version`
-/// (`alias`) until it votes. It then announces its own again, leadership moves to it, and this build's autopilot takes over.
+/// That leader promotes only learners of its own version. So this node announces the leader's version as its `upgrade_version` (`version_override`) until it is a voter. It then announces its own version again, leadership moves to it, and this build's autopilot takes over.
 pub(crate) async fn request_promotion(
     raft: &Raft,
     version_override: &watch::Sender<Option<String>>,
@@ -156,23 +169,32 @@ pub(crate) async fn request_promotion(
         tokio::time::sleep(POLL_INTERVAL * 4).await;
         let mut needed_version = None;
         if let Some(version) = withholding_leader_version(raft) {
-            // Leave the alias as it is while leadership or membership changes.
+            // Leave the override as it is while leadership or membership is changing.
             let Some(members) = MemberAvailability::query(raft).await else {
                 continue;
             };
-            // Only one: that leader adds voters without demoting the silent one.
+            // Only one learner requests promotion, because that leader adds voters without demoting the unresponsive one.
             let is_first = members.awaiting_promotion().min() == Some(raft.status().raft_id);
-            needed_version = Some(version).filter(|_| is_first && !members.is_settled());
+            if is_first && !members.is_settled() {
+                needed_version = Some(version);
+            }
         }
-        at_risk_since = needed_version
-            .as_ref()
-            .and(at_risk_since.or(Some(Instant::now())));
-        let is_due = at_risk_since.is_some_and(|since| since.elapsed() >= VOTER_TIMEOUT);
-        let needed_version = needed_version.filter(|_| is_due);
+
+        // Announce the version only after the risk has lasted for `VOTER_TIMEOUT`.
+        if needed_version.is_some() {
+            let since = at_risk_since.get_or_insert_with(Instant::now);
+            if since.elapsed() < VOTER_TIMEOUT {
+                needed_version = None;
+            }
+        } else {
+            at_risk_since = None;
+        }
+
         if *version_override.borrow() != needed_version {
             if needed_version.is_some() {
                 tracing::info!(
-                    "the cluster cannot lose another voter: requesting promotion from the leader, which runs an older version"
+                    "the cluster cannot lose another voter: requesting promotion from the leader, \
+                     which runs an older version"
                 );
             }
             version_override.send_replace(needed_version);
@@ -180,8 +202,7 @@ pub(crate) async fn request_promotion(
     }
 }
 
-/// The leader's upgrade version, if this node is a learner and all of several voters are of release 0.1.0. With a newer voter,
-/// leadership is about to move there; a single voter is replaced by the leader's own rule.
+/// Returns the leader's upgrade version if this node is a learner and there are several voters, all of release 0.1.0. With a newer voter, leadership is about to move there; a single voter is replaced under the leader's own rule.
 fn withholding_leader_version(raft: &Raft) -> Option<String> {
     let status = raft.status();
     let local_member = status
@@ -219,7 +240,10 @@ mod tests {
                 last_ack: None,
                 matched: None,
             };
-            (status, role == role.to_uppercase())
+            Member {
+                status,
+                is_available: role == role.to_uppercase(),
+            }
         };
         MemberAvailability(text.split(' ').zip(1..).map(member).collect())
     }

@@ -4,9 +4,9 @@
 //! has failed for that reason starts a transfer at once, and waits for it.
 //!
 //! Invariants
-//! - The successor has just passed the checks that this node fails, so leadership does not circle when all nodes have lost their seals.
+//! - The successor has just passed the checks that this node fails, so leadership does not keep moving when all nodes have lost their seals.
 //! - While no successor is known to exist, no request waits.
-//! - Members are asked only what release 0.2.0 responds to, and no check logs in to an HSM.
+//! - Members receive only requests that release 0.2.0 supports, and no check logs in to an HSM.
 
 use std::{
     sync::{
@@ -33,22 +33,21 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a loss lasts before a transfer starts without a request, since reconnecting may cure it. Also the pause between such attempts.
+/// How long the seal must be lost before a transfer starts without a request, since reconnecting may restore it. Also the delay between such attempts.
 const FAILOVER_DELAY: Duration = Duration::from_secs(1);
-/// For a node to prove its seal key.
+/// How long a node may take to prove its seal key.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest time that a request waits for the outcome.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns 200 unless the node is sealed, stopping or damaged, or its seal key has failed its proof.
 const HEALTH_PATH: &str = "/v1/sys/health?standbyok=true&drsecondarycode=200&haunhealthycode=200";
 
-/// What requests share with the task.
+/// The state that requests share with the failover task.
 pub(crate) struct SealFailoverState {
     is_lost: AtomicBool,
-    /// This leader has lost its seal, and the last attempt has found no successor.
+    /// This leader has lost its seal, and the last attempt found no successor.
     has_no_successor: AtomicBool,
     requested: Notify,
-    /// Of the last attempt.
     last_outcome: watch::Sender<SealFailover>,
 }
 
@@ -67,14 +66,14 @@ impl SealFailoverState {
         self.is_lost.load(Ordering::Relaxed)
     }
 
-    /// Waits for the next attempt to end. Concurrent requests share it.
+    /// Requests a failover attempt and waits for its outcome. Concurrent requests share one attempt.
     pub(crate) async fn request(&self, deadline: Instant) -> SealFailover {
         let mut outcome = self.last_outcome.subscribe();
         if self.has_no_successor.load(Ordering::Relaxed) {
             return SealFailover::Impossible;
         }
         self.requested.notify_one();
-        // The rest of the request's time is for executing it elsewhere.
+        // Leave half of the remaining time to execute the request on another node.
         let max_wait = deadline.saturating_duration_since(Instant::now()) / 2;
         match timeout(max_wait.min(REQUEST_TIMEOUT), outcome.changed()).await {
             Ok(Ok(())) => *outcome.borrow(),
@@ -83,7 +82,7 @@ impl SealFailoverState {
     }
 }
 
-/// Never returns.
+/// Monitors the seal, and attempts a failover when it is lost or a request calls for one. Never returns.
 pub(crate) async fn run(
     cluster: Arc<NodeClusterHandle>,
     key_store: Arc<KeyStore>,
@@ -102,6 +101,7 @@ pub(crate) async fn run(
             state.has_no_successor.store(false, Ordering::Relaxed);
             next_attempt = Instant::now() + FAILOVER_DELAY;
         }
+
         if is_requested || Instant::now() >= next_attempt {
             let outcome = try_failover(&cluster, &key_store).await;
             let has_no_successor = outcome == SealFailover::Impossible;
@@ -130,18 +130,18 @@ async fn try_failover(cluster: &NodeClusterHandle, key_store: &KeyStore) -> Seal
     if seal_works(key_store).await {
         return SealFailover::SealWorks;
     }
-    // Until then, a failed transfer is tried again.
+
+    // A failed transfer is retried until this deadline.
     let retry_deadline = Instant::now() + TRANSFER_TIMEOUT;
     loop {
         let mut failure = None;
         let check = |member| can_lead(cluster, key_store, member);
         let on_failure = |_, error| failure = Some(error);
-        // All are checked at once, so a member that is down delays nothing.
-        let (all_candidates, concurrency) = (candidates.clone(), candidates.len());
+        // Check all candidates in parallel, so that a member that is down delays nothing.
         let successor = transfer::to_first_eligible(
             &cluster.raft,
-            all_candidates,
-            concurrency,
+            candidates.clone(),
+            candidates.len(),
             check,
             on_failure,
         )
@@ -150,11 +150,15 @@ async fn try_failover(cluster: &NodeClusterHandle, key_store: &KeyStore) -> Seal
             tracing::info!("this node cannot use its HSM or seal; transferred leadership");
             return SealFailover::OtherLeader;
         }
+
         match failure {
             _ if !is_leader() => return SealFailover::OtherLeader,
             None => return SealFailover::Impossible,
             Some(error) if Instant::now() >= retry_deadline => {
-                tracing::warn!(error = %format_chain(&error), "this node cannot use its HSM or seal, and transferring leadership failed");
+                tracing::warn!(
+                    error = %format_chain(&error),
+                    "this node cannot use its HSM or seal, and transferring leadership failed"
+                );
                 return SealFailover::Impossible;
             }
             Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
@@ -169,11 +173,11 @@ async fn seal_works(key_store: &KeyStore) -> bool {
     }
     let bundle = key_store.bundle.load_full();
     let config = &bundle.config;
-    // Such a key is in memory, and serves requests without its key server.
+    // A key outside an HSM is held in memory, and serves requests without its key server.
     if config.active_parts().any(|part| part.kept.is_some()) {
         return true;
     }
-    // A full queue would follow the leadership to the next node.
+    // An overloaded HSM counts as working, because the load would follow leadership to the next node.
     let proof = timeout(PROBE_TIMEOUT, key_store.hsm.try_any_seal(config)).await;
     matches!(proof, Ok(Ok(()) | Err(HsmError::Overloaded)))
 }
@@ -185,11 +189,12 @@ async fn can_lead(cluster: &NodeClusterHandle, key_store: &KeyStore, member: u64
     let Ok(Some(newest)) = SealBundle::from_state(&cluster.raft.state()) else {
         return false;
     };
-    // A member may lag a moment behind a rotation, which matters only if that is what this node fails at.
+    // A member may briefly lag behind a rotation. That matters only if this node's failure is that it cannot decrypt the rotated keys.
     let min_index = if keys_are_stale { newest.index } else { 0 };
     if !transfer::is_healthy(cluster, member, HEALTH_PATH, deadline).await {
         return false;
     }
+
     let mut proofs = FuturesUnordered::new();
     for part in newest.config.active_parts() {
         proofs.push(key_report::prove_on_member(cluster, member, part, deadline));

@@ -1,12 +1,11 @@
-//! Keeps a [`Core`] whose keys match the data in the state.
+//! Maintains a [`Core`] whose keys match the data in the state.
 //!
-//! In: the keys the node was unsealed with, the state's count of restores. Out: the core that the API works on, replaced
-//! whenever a restore, or the repair of a diverged state, has replaced the data.
+//! In: the keys that the node was unsealed with, and the state's restore count. Out: the core that the API uses, which is replaced whenever a restore or the repair of a diverged state replaces the data.
 //!
 //! Invariants
-//! - A core is used only with data of the restore count it was made for; what it writes is refused by apply otherwise.
-//! - Once a restore's seal keys are open, nobody opens those of the replaced data, whose version numbers may be the same.
-//! - While the HSM does not open the new keys the node waits, with back-off, and says so in `seal-status`.
+//! - A core is used only with data of the restore count that it was built for; otherwise its writes are rejected when they are applied.
+//! - Once a restore's seal keys are open, no task opens those of the replaced data, whose version numbers may be the same.
+//! - While the HSM cannot open the new keys, the node retries with backoff and reports that in `sys/seal-status`.
 //! - `seal.json` follows the keys in the state.
 
 use std::{
@@ -36,23 +35,23 @@ use crate::{
     process::{jittered, options::cluster_identity},
 };
 
-/// First and longest pause between attempts to open new keys.
+/// The bounds of the backoff between attempts to decrypt new keys.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(200);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Pause before looking again whether the state has caught up.
+/// How often the state is checked while waiting for it to catch up or be repaired.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A joiner to which nothing has been sent for so long says so.
+/// A joining node that has received no data for this long reports a warning.
 const NO_DATA_TIMEOUT: Duration = Duration::from_secs(10);
-const NO_DATA_WARNING: &str = "joined, but received no data: the leader cannot reach this node's cluster_addr, or the node was removed \
-    from the cluster after it joined (check `operator raft list-peers` on another node). If it was removed, start it with an empty \
-    data directory";
+const NO_DATA_WARNING: &str = "joined, but received no data: the leader cannot reach this node's \
+    cluster_addr, or the node was removed from the cluster after it joined (check `operator raft \
+    list-peers` on another node). If it was removed, start it with an empty data directory";
 
 static POST_UNSEAL_TIMER: Timer = Timer::new(
     "vault.core.post_unseal",
     "Time from the start of Raft after unsealing until the node serves requests, in milliseconds",
 );
 
-/// What [`supervise_core`] works with.
+/// The handles that [`supervise_core`] uses.
 pub(crate) struct CoreSupervisor {
     pub(crate) host: Arc<HostHandle>,
     pub(crate) cluster: Arc<NodeClusterHandle>,
@@ -65,8 +64,7 @@ pub(crate) struct CoreSupervisor {
     pub(crate) seal_key_wakeup: Arc<Notify>,
 }
 
-/// Serves by `keyring` as soon as the state is where it belongs, and by others when a restore brings them. Runs as long
-/// as the node.
+/// Serves with `keyring` as soon as the state has caught up, and with new keys after each restore. Runs for the lifetime of the node.
 pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring) {
     let mut bundle = supervisor.key_store.bundle.load_full();
     let mut keyring = Some(keyring);
@@ -78,8 +76,11 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
             None => {
                 let (newer, decrypted_keyring) = decrypt_newest_keys(&supervisor).await;
                 if let Err(error) = newer.save(&supervisor.host.config.storage.path) {
-                    // The copy in the state is newer, so that the next start does without.
-                    tracing::error!(error = %format_chain(&error), "the new seal data could not be written to disk");
+                    // Not fatal: the next startup finds the newer copy in the state.
+                    tracing::error!(
+                        error = %format_chain(&error),
+                        "the new seal data could not be written to disk"
+                    );
                 }
                 bundle = newer;
                 supervisor
@@ -89,7 +90,8 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
                 decrypted_keyring
             }
         };
-        if wait_for_catch_up(&supervisor.serving, bundle.restores).await {
+
+        if wait_for_catch_up(&supervisor.serving, bundle.restores).await == CatchUp::Reached {
             let mismatches = supervisor.cluster.raft.integrity_stats().digest_mismatches;
             let active_core = build_core(
                 &supervisor.host,
@@ -105,7 +107,8 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
             }
             previous_core = Arc::downgrade(&active_core.core);
             let keys = Arc::clone(&active_core.keys);
-            // Before the first write: backups and DR replication rely on its time.
+
+            // This must precede the first write: backups and DR replication rely on the timestamps of commands.
             continuous::stamp_commands(&supervisor.cluster.raft, bundle.config.level());
             supervisor
                 .serving
@@ -118,18 +121,27 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
             drop(timing.take());
             supervisor.core_changed.notify_waiters();
             tracing::info!("the node is serving requests");
+
+            // Serve until a restore or a repair replaces the data.
             let state = supervisor.cluster.raft.state();
             tokio::select! {
                 _ = state.wait_for_restore(bundle.restores) => {}
-                () = keyring::follow(&supervisor.host, &supervisor.key_store, &supervisor.serving, &supervisor.seal_key_wakeup, &keys) => {}
+                () = keyring::follow(
+                    &supervisor.host,
+                    &supervisor.key_store,
+                    &supervisor.serving,
+                    &supervisor.seal_key_wakeup,
+                    &keys,
+                ) => {}
                 () = wait_for_divergence_repair(&supervisor.cluster.raft, mismatches) => {
-                    // Its caches may hold rows of the replaced state under a current log index.
+                    // The core's caches may hold rows of the replaced state under a current log index.
                     supervisor.serving.rebuilding.store(true, Ordering::Release);
                     supervisor.serving.current.store(None);
                     continue;
                 }
             }
         }
+
         supervisor
             .cluster
             .raft
@@ -142,7 +154,7 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
     }
 }
 
-/// Resolves when the state has diverged more often than `known` times, and has been replaced.
+/// Resolves when the state has diverged more than `known_mismatches` times and has been replaced.
 async fn wait_for_divergence_repair(raft: &Raft, known_mismatches: u64) {
     while raft.integrity_stats().digest_mismatches == known_mismatches || raft.state().is_withheld()
     {
@@ -150,31 +162,40 @@ async fn wait_for_divergence_repair(raft: &Raft, known_mismatches: u64) {
     }
 }
 
-/// Waits until this node's state holds the data of that many restores, with the cluster's first entries (a fresh
-/// joiner's does not yet). `false`: it has gone past them.
-async fn wait_for_catch_up(serving: &ServingHandle, restores: u64) -> bool {
+/// The outcome of [`wait_for_catch_up`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CatchUp {
+    /// The state holds the expected data.
+    Reached,
+    /// A later restore has already replaced that data.
+    Superseded,
+}
+
+/// Waits until this node's state holds the data of restore count `restores`, including the cluster's first entries, which a node that has just joined lacks.
+async fn wait_for_catch_up(serving: &ServingHandle, restores: u64) -> CatchUp {
     let state = serving.raft.state();
     let mut changes = serving.raft.watch();
     let started = Instant::now();
     let mut has_warned = false;
     loop {
-        let reached = match SealBundle::from_state(&state) {
-            Ok(Some(stored)) if stored.restores == restores => Some(true),
-            Ok(Some(stored)) if stored.restores > restores => Some(false),
+        let outcome = match SealBundle::from_state(&state) {
+            Ok(Some(stored)) if stored.restores == restores => Some(CatchUp::Reached),
+            Ok(Some(stored)) if stored.restores > restores => Some(CatchUp::Superseded),
             Ok(_) => None,
-            // Raft has reported it, and repairs it.
+            // Raft has reported the corruption and is repairing it.
             Err(_) if state.damage().is_some() => None,
             Err(error) => {
                 tracing::error!(error = %format_chain(&error), "reading the seal data failed");
                 None
             }
         };
-        if let Some(reached) = reached {
+        if let Some(outcome) = outcome {
             if has_warned {
                 serving.unavailable_reason.store(None);
             }
-            return reached;
+            return outcome;
         }
+
         if !has_warned && state.applied() == 0 && started.elapsed() > NO_DATA_TIMEOUT {
             has_warned = true;
             tracing::warn!("{NO_DATA_WARNING}");
@@ -182,12 +203,12 @@ async fn wait_for_catch_up(serving: &ServingHandle, restores: u64) -> bool {
                 .unavailable_reason
                 .store(Some(Arc::new(NO_DATA_WARNING.to_owned())));
         }
-        // A time-out only means: look again.
+        // A timeout only triggers the next check.
         let _ = tokio::time::timeout(POLL_INTERVAL, changes.changed()).await;
     }
 }
 
-/// The keys in the state, opened by the HSM; waits for as long as that takes.
+/// Decrypts the keys in the state with the HSM, retrying until it succeeds.
 async fn decrypt_newest_keys(supervisor: &CoreSupervisor) -> (Arc<SealBundle>, Keyring) {
     let state = supervisor.cluster.raft.state();
     let mut delay = MIN_RETRY_DELAY;
@@ -207,7 +228,8 @@ async fn decrypt_newest_keys(supervisor: &CoreSupervisor) -> (Arc<SealBundle>, K
             Ok(None) => "the restored data contains no keys".to_owned(),
             Err(error) => format_chain(&error),
         };
-        // From here on it may take long: requests are refused instead of held.
+
+        // From here on it may take a long time, so requests are rejected instead of held.
         supervisor
             .serving
             .rebuilding
@@ -217,7 +239,7 @@ async fn decrypt_newest_keys(supervisor: &CoreSupervisor) -> (Arc<SealBundle>, K
             .serving
             .unavailable_reason
             .swap(Some(Arc::new(reason.clone())));
-        // Once per cause, or a waiting node fills the log.
+        // Log each cause once, so that a waiting node does not flood the log.
         if previous.is_none_or(|previous| *previous != reason) {
             tracing::error!("{reason}");
         }
@@ -226,7 +248,7 @@ async fn decrypt_newest_keys(supervisor: &CoreSupervisor) -> (Arc<SealBundle>, K
     }
 }
 
-/// Opens the keys that a restore has brought, and takes over their CAs: this node may have missed a step of a CA rotation before it.
+/// Decrypts the keys that a restore has brought, and loads their CAs, because this node may have missed a step of a CA rotation before the restore.
 async fn decrypt_restored_keys(
     key_store: &KeyStore,
     restorer: &RestoreCoordinator,
@@ -241,7 +263,7 @@ async fn decrypt_restored_keys(
         .reload_cas(&keyring)
         .map_err(error_text)?;
     restorer.unseal_keys.cancel();
-    // During the turn: whoever has the next one may open the keys of `running.bundle`.
+    // Store it while `update_lock` is held, because the next holder may open the keys in `key_store.bundle`.
     key_store.bundle.store(Arc::clone(bundle));
     Ok(keyring)
 }
@@ -255,6 +277,7 @@ fn build_core(
     let raft = cluster.raft.clone();
     let encryption_counter = Arc::new(EncryptionCounter::new(raft.state()));
     let keys = Arc::new(NodeKeys::new(raft.clone(), keyring, &host.hsm, bundle));
+
     let core = Core::new(
         Arc::new(StorePort::new(
             raft,
@@ -268,6 +291,7 @@ fn build_core(
         Arc::new(SealWrapPort::new(Arc::clone(&keys.wrapper))),
         cluster_identity(&host.config, &cluster.id),
     );
+
     let level = bundle.config.level().min(cluster.raft.recorded_level());
     core.storage().raise_feature_level(level);
     let core = if host.config.kms_libraries.is_empty() {

@@ -1,4 +1,4 @@
-//! Writes `node.json` and `seal.json` anew from memory. They have no checksums, and only the next start would read them.
+//! Rewrites `node.json` and `seal.json` from memory. They have no checksums, so corruption would go unnoticed until the next startup.
 
 use std::path::Path;
 
@@ -10,22 +10,24 @@ use crate::{
     keys::bundle::SealBundle,
 };
 
-/// Only for the task that records the feature level, which is the other writer of `node.json`.
+/// Rewrites both files. Only the task that records the feature level may call this, because it is the other writer of `node.json`.
 pub(super) async fn rewrite(
     dir: &Path,
     identity: &RaftIdentity,
     key_store: &KeyStore,
     serving: &ServingHandle,
 ) -> Result<(), String> {
-    // Whoever else writes `seal.json` holds the turn, or runs while the node does not serve.
+    // Every other writer of `seal.json` holds `update_lock`, or runs while the node does not serve.
     let guard = key_store.update_lock.try_lock();
-    let bundle =
-        (guard.is_ok() && serving.active_core().is_some()).then(|| key_store.bundle.load_full());
-    let (dir, identity, level) = (
-        dir.to_owned(),
-        identity.clone(),
-        key_store.raft.recorded_level(),
-    );
+    let bundle = if guard.is_ok() && serving.active_core().is_some() {
+        Some(key_store.bundle.load_full())
+    } else {
+        None
+    };
+
+    let dir = dir.to_owned();
+    let identity = identity.clone();
+    let level = key_store.raft.recorded_level();
     let write = move || {
         identity
             .rewrite(&dir, level)

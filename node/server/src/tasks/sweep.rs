@@ -7,33 +7,45 @@ use strongroom_core::{ExpirySweeper, core::Core};
 
 use crate::handles::ServingHandle;
 
-/// Between two rounds, unless somebody wants one sooner.
+/// The delay between two sweeps, unless one is requested sooner.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs as long as the node.
+/// A sweeper, and the core whose data it has been sweeping.
+struct CoreSweeper {
+    core: Arc<Core>,
+    sweeper: ExpirySweeper,
+}
+
+/// Sweeps periodically while this node leads. Runs for the lifetime of the node.
 pub(crate) async fn sweep(serving: Arc<ServingHandle>) {
-    // What was swept with, and for which data.
-    let mut sweeper: Option<(Arc<Core>, ExpirySweeper)> = None;
+    let mut current: Option<CoreSweeper> = None;
     loop {
-        match &sweeper {
-            Some((core, _)) => {
-                // Whichever comes first.
+        match &current {
+            Some(CoreSweeper { core, .. }) => {
+                // Wait for the interval or a sweep request, whichever comes first.
                 let _ = tokio::time::timeout(SWEEP_INTERVAL, core.wait_for_sweep_request()).await;
             }
             None => tokio::time::sleep(SWEEP_INTERVAL).await,
         }
+
         let is_leader = serving.raft.watch().borrow().is_ready_leader;
-        let Some(core) = serving.core().filter(|_| is_leader) else {
-            sweeper = None;
+        let core = if is_leader { serving.core() } else { None };
+        let Some(core) = core else {
+            current = None;
             continue;
         };
-        let existing = sweeper
+
+        // A new core has other data, so it gets a new sweeper.
+        let existing = current
             .take()
-            .filter(|(existing, _)| Arc::ptr_eq(existing, &core));
-        let (core, sweeper) =
-            sweeper.insert(existing.unwrap_or_else(|| (core, ExpirySweeper::default())));
+            .filter(|existing| Arc::ptr_eq(&existing.core, &core));
+        let CoreSweeper { core, sweeper } =
+            current.insert(existing.unwrap_or_else(|| CoreSweeper {
+                core,
+                sweeper: ExpirySweeper::default(),
+            }));
         if let Err(error) = sweeper.sweep(core, clock::now_ms()).await {
-            // The next round goes on, here or on the next leader.
+            // The next sweep continues the work, here or on the next leader.
             tracing::debug!(%error, "the expiration sweep was interrupted");
         }
     }

@@ -9,7 +9,7 @@ use strongroom_raft::{NextLeader, Raft, TransferError};
 
 use crate::handles::NodeClusterHandle;
 
-/// For one transfer.
+/// Timeout for one leadership transfer.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The Raft IDs and names of the other members that may lead.
@@ -23,8 +23,7 @@ pub(super) fn candidates(cluster: &NodeClusterHandle) -> Vec<(u64, String)> {
         .collect()
 }
 
-/// Transfers leadership to the first candidate that passes `check` and accepts it, and returns its name. Checks `at_once` candidates at
-/// a time, and gives up when this node no longer leads. `failed` is called for each transfer that fails.
+/// Transfers leadership to the first candidate that passes `check` and accepts it, and returns its name. Checks `concurrency` candidates at a time, and gives up when this node no longer leads. Calls `on_failure` for each transfer that fails.
 pub(super) async fn to_first_eligible<F: Future<Output = bool>>(
     raft: &Raft,
     candidates: Vec<(u64, String)>,
@@ -39,10 +38,8 @@ pub(super) async fn to_first_eligible<F: Future<Output = bool>>(
     let mut checks = checks.buffer_unordered(concurrency);
     while let Some(checked) = checks.next().await {
         let Some(name) = checked else { continue };
-        let (next, deadline) = (
-            NextLeader::Named(name.clone()),
-            Instant::now() + TRANSFER_TIMEOUT,
-        );
+        let next = NextLeader::Named(name.clone());
+        let deadline = Instant::now() + TRANSFER_TIMEOUT;
         match raft.transfer_leader(next, deadline).await {
             Ok(()) => return Some(name),
             Err(error) => on_failure(name, error),

@@ -1,11 +1,10 @@
-//! Whether this node could unseal itself again now, if it had to.
+//! Periodically tests whether this node could auto-unseal after a restart.
 //!
-//! A node that serves needs its HSM for little, so an outage can go unnoticed until the node is started anew and stays sealed. So
-//! every node has the HSM open the cluster's wrapped keys from time to time, as at a start, and says how that went. Of several seals each is tried.
+//! A serving node rarely needs its HSM, so an outage can go unnoticed until the node restarts and stays sealed. Every node therefore has the HSM decrypt the cluster's wrapped keys from time to time, as at startup, and reports the result. With multiple seals, each one is tested.
 //!
-//! A seal that responds and does not decrypt the keys has failed a proof: the node stops wrapping values until a trial passes.
+//! A seal that responds but does not decrypt the keys has failed a proof: the node stops wrapping values until a trial passes.
 //!
-//! Not covered: the login. While a session holds, the PIN is not tried again.
+//! The login is not covered: while a session stays open, the PIN is not tested again.
 
 use std::{
     sync::Arc,
@@ -26,15 +25,23 @@ use crate::{
     process::jittered,
 };
 
-/// Between two trials while all is well: three calls of the HSM.
+/// The delay between two trials while all seals are healthy. A trial makes three HSM calls.
 const HEALTHY_TRIAL_INTERVAL: Duration = Duration::from_secs(60);
-/// The same at first, and after one that has failed.
+/// The delay before the first trial, and after a failed one.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The result of the last trial.
 pub(crate) type LastUnsealTrial = ArcSwapOption<UnsealCheck>;
 
-/// Opens the keys of seals that were away, as soon as they are back. Never returns.
+/// The last trial in which every seal was healthy.
+#[derive(Clone, Copy)]
+struct HealthyTrial {
+    at: Instant,
+    /// Log index of the keys that were tested.
+    index: u64,
+}
+
+/// Opens the keys of unavailable seals as soon as they are available again. Never returns.
 pub(crate) async fn recover_seals(hsm: Hsm) {
     loop {
         tokio::time::sleep(jittered(RETRY_INTERVAL)).await;
@@ -42,25 +49,25 @@ pub(crate) async fn recover_seals(hsm: Hsm) {
     }
 }
 
-/// Tries again and again. Never returns.
+/// Runs the trials and stores each result in `last_trial`. Never returns.
 pub(crate) async fn run(
     host: Arc<HostHandle>,
     key_store: Arc<KeyStore>,
     serving: Arc<ServingHandle>,
     last_trial: Arc<LastUnsealTrial>,
 ) {
-    // Where operators unseal the nodes, none could do it by itself.
+    // A node that operators unseal manually can never auto-unseal.
     if host.config.seal.needs_unseal_keys() || host.config.break_glass {
         return std::future::pending().await;
     }
-    // When all was well last, and with the keys of which log index.
-    let mut last_healthy: Option<(Instant, u64)> = None;
+
+    let mut last_healthy: Option<HealthyTrial> = None;
     let mut last_reinitialized: Option<Instant> = None;
     loop {
         tokio::time::sleep(jittered(RETRY_INTERVAL)).await;
         let bundle = key_store.bundle.load_full();
-        let is_recently_healthy = last_healthy.is_some_and(|(instant, index)| {
-            instant.elapsed() < HEALTHY_TRIAL_INTERVAL && index == bundle.index
+        let is_recently_healthy = last_healthy.is_some_and(|trial| {
+            trial.at.elapsed() < HEALTHY_TRIAL_INTERVAL && trial.index == bundle.index
         });
         // A restore or a rotation has replaced the keys.
         let keys_changed =
@@ -70,6 +77,7 @@ pub(crate) async fn run(
         if keys_changed() || (is_recently_healthy && !is_suspect) {
             continue;
         }
+
         let previous = last_trial.load_full();
         let outcome = try_unseal(&host.hsm, &bundle).await;
         let reason = outcome.as_ref().err().map(ToString::to_string);
@@ -77,9 +85,13 @@ pub(crate) async fn run(
         if keys_changed() {
             continue;
         }
+
         log_changes(&trial, previous.is_none());
         let is_healthy = trial.why.is_none() && trial.seals.iter().all(|seal| seal.why.is_none());
-        last_healthy = is_healthy.then(|| (Instant::now(), bundle.index));
+        last_healthy = is_healthy.then(|| HealthyTrial {
+            at: Instant::now(),
+            index: bundle.index,
+        });
         last_trial.store(Some(Arc::new(trial)));
         match outcome {
             Ok(()) => host.hsm.set_failed_trial(&bundle.config, None),
@@ -88,7 +100,8 @@ pub(crate) async fn run(
                 host.hsm.set_failed_trial(&bundle.config, Some(reason));
             }
         }
-        // A connection that the HSM's supervisor has given up is being remade already. Each time costs a login.
+
+        // After a failed proof, reinitialize the HSM, but rarely, because each time costs a login. A connection that the HSM's supervisor has dropped is already being reestablished.
         let is_connected = host.hsm.health_for(Some(&bundle.config)) == SealHealth::Ok;
         let is_due =
             last_reinitialized.is_none_or(|instant| instant.elapsed() >= HEALTHY_TRIAL_INTERVAL);
@@ -110,6 +123,7 @@ async fn try_each_seal(
     } else {
         Vec::new()
     };
+
     let now_ms = clock::now_ms();
     let seals = results.into_iter().map(|(name, outcome)| {
         let mut previous_seals = previous.into_iter().flat_map(|previous| &previous.seals);
@@ -121,6 +135,7 @@ async fn try_each_seal(
             since_ms: unchanged.map_or(now_ms, |unchanged| unchanged.since_ms),
         }
     });
+
     let unchanged = previous.filter(|previous| previous.why.is_none() == reason.is_none());
     UnsealCheck {
         why: reason,
@@ -130,12 +145,13 @@ async fn try_each_seal(
     }
 }
 
-/// Logs what has changed.
+/// Logs each result that differs from the previous trial's.
 fn log_changes(trial: &UnsealCheck, is_first: bool) {
     if trial.since_ms == trial.tried_ms {
         match &trial.why {
             Some(reason) => tracing::error!(
-                "the HSM cannot decrypt the keys: this node is serving requests, but would stay sealed after a restart: {reason}"
+                "the HSM cannot decrypt the keys: this node is serving requests, but would stay \
+                 sealed after a restart: {reason}"
             ),
             None if is_first => {}
             None => tracing::info!("this node can auto-unseal again"),

@@ -24,14 +24,14 @@ pub(super) static STEP_DOWN_TIMER: Timer = Timer::new(
     "Time of a leadership transfer requested with sys/step-down, in milliseconds",
 );
 
-/// Shortest pause between two counts.
+/// The shortest delay between two counts.
 const MIN_COUNT_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause is at least this many times as long as the count took, so that a large cluster spends little time on it.
 const PAUSE_FACTOR: u32 = 50;
-/// Longest pause: alerts depend on the result.
+/// The longest delay between two counts, because alerts depend on the result.
 const MAX_COUNT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What the cluster stores; on the leader only.
+/// Counts of what the cluster stores. Set only on the leader.
 #[derive(Default)]
 pub(crate) struct LeaderUsageCounts {
     /// The last count of leases and tokens.
@@ -40,7 +40,7 @@ pub(crate) struct LeaderUsageCounts {
     pub(crate) census: ArcSwapOption<DetailedUsageCounts>,
 }
 
-/// Runs as long as the node.
+/// Runs the background work for metrics, for the lifetime of the node.
 pub(crate) async fn run(
     serving: Arc<ServingHandle>,
     counts: Arc<LeaderUsageCounts>,
@@ -54,7 +54,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Route timers disappear with their mount, which a follower without requests would keep in memory. Never returns.
+/// Refreshes the mount table. Route timers are dropped with their mount, which a follower without requests would otherwise keep in memory. Never returns.
 async fn follow_mounts(serving: &ServingHandle) {
     loop {
         tokio::time::sleep(MIN_COUNT_INTERVAL).await;
@@ -66,7 +66,7 @@ async fn follow_mounts(serving: &ServingHandle) {
     }
 }
 
-/// Counts whenever this node is the leader.
+/// Keeps `counts` current whenever this node is the leader.
 async fn count_while_leader(
     serving: &ServingHandle,
     counts: &LeaderUsageCounts,
