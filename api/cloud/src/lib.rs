@@ -13,6 +13,7 @@
 pub mod access_token;
 pub mod aws;
 pub mod azure;
+mod compat;
 pub mod google;
 pub mod source;
 #[cfg(test)]

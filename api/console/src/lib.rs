@@ -24,6 +24,7 @@
 )]
 
 mod client;
+mod compat;
 mod layout;
 mod pages;
 mod request;
@@ -49,6 +50,9 @@ use self::{
     },
     request::cross_site,
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::root::*;
 
 /// All pages. Every request needs a [`SharedApi`] among its extensions.
 pub fn router() -> Router {

@@ -56,6 +56,9 @@ pub mod ports {
         barrier::*, cluster::*, diagnostics::*, join::*, kms::*, seal::*, seal_report::*,
         seal_wrap::*, snapshot::*, store::*, stream::*, timer::*,
     };
+    #[doc(hidden)]
+    #[allow(deprecated)]
+    pub use crate::compat::ports::*;
     pub use crate::{
         compat::Node,
         sys::node::{
@@ -67,6 +70,9 @@ pub mod ports {
 
 /// Re-encryption of everything that old keys protect.
 pub mod rewrap {
+    #[doc(hidden)]
+    #[allow(deprecated)]
+    pub use crate::compat::rewrap::*;
     pub use crate::{
         jobs::rewrap::step,
         state::rewrap::{RewrapProgress, RewrapStatus, ValueCounts, status, value_counts},
@@ -95,3 +101,6 @@ pub use self::{
         seal::shares::UnauthenticatedShareAccess,
     },
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::root::*;

@@ -5,6 +5,9 @@ use strongroom_kit::{
     fields::{self, RawField},
 };
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::import::*;
 use crate::{
     connections::PendingRootRotation,
     details, drivers,

@@ -34,6 +34,7 @@
     )
 )]
 
+mod compat;
 mod connections;
 mod details;
 mod drivers;

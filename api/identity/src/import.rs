@@ -10,6 +10,9 @@ use strongroom_kit::{
 
 use super::{check, records, subgroups};
 pub use super::{mfa::import::*, oidc::import::*};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::import::*;
 
 /// An alias of an entity or a group. Times are milliseconds since the Unix epoch.
 #[derive(Debug, Default)]

@@ -27,6 +27,7 @@
 mod alias_metadata;
 mod aliases;
 pub mod check;
+mod compat;
 mod deletion;
 pub mod effective_policies;
 mod entities;
@@ -67,3 +68,6 @@ pub use mfa::{
 };
 
 pub use self::table::{TABLE, endpoints};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::root::*;

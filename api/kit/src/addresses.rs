@@ -5,6 +5,9 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::Failure;
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::addresses::*;
 
 /// What `text` names.
 #[must_use]

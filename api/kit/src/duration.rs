@@ -4,6 +4,9 @@ use std::{fmt::Write as _, time::Duration};
 
 use serde_json::Value;
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::duration::*;
 use crate::{Failure, Feature};
 
 /// Seconds in `value`, `None` if it is no duration.

@@ -29,6 +29,9 @@ use serde_json::{Map, Value};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 use super::{Failure, duration};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::fields::*;
 
 /// What a body or a query says: names and values as they were sent. Wiped on drop, and never printed.
 #[derive(Clone, Default, PartialEq, Eq)]

@@ -3,6 +3,9 @@
 mod algorithms;
 
 use crate::Failure;
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::fips::*;
 
 /// Whether this build uses the FIPS module of AWS-LC.
 pub const ENABLED: bool = cfg!(feature = "fips");

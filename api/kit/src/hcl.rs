@@ -13,6 +13,9 @@ pub mod syntax;
 use serde_json::{Map, Value};
 
 use self::syntax::HclDialect;
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::hcl::*;
 use crate::{Failure, feature::Feature};
 
 /// Bytes of labels that lists of blocks may repeat. Callers copy the label for each block, so a short text could fill the memory.

@@ -10,6 +10,9 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::{Failure, ZeroizingVec, duration, json_text};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::lease::*;
 
 /// For something that is done elsewhere on behalf of a request, all of it: what was announced is revoked after [`PENDING_LEASE_TIMEOUT`], when
 /// nobody may be about to make it any more.

@@ -21,6 +21,7 @@
 pub mod addresses;
 pub mod ber;
 pub mod case;
+mod compat;
 pub mod cpu_pool;
 pub mod crypto;
 pub mod duration;
@@ -83,3 +84,6 @@ pub use self::{
     },
     unsupported::UnsupportedField,
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::root::*;

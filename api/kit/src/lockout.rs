@@ -13,6 +13,9 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::lockout::*;
 use crate::{
     Cx, Failure, LockoutConfig, StoredRecord, Transaction, case::Case as _,
     random::hmac_uuid as hmac,

@@ -7,6 +7,9 @@ use async_trait::async_trait;
 use zeroize::Zeroizing;
 
 use super::Failure;
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::managed::*;
 
 /// The managed keys that the request's mount may use.
 #[async_trait]

@@ -11,6 +11,9 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::page::*;
 pub use crate::store::Labeled;
 use crate::{
     Failure, Params as _, RequestFields, Response, fields::RawField, json_schema::json_schema_for,

@@ -19,6 +19,9 @@ use super::{
     hcl::{self, HclError, HclItem},
     random::RandomError,
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::password::*;
 
 /// What passwords are like if nobody says otherwise: Vault's.
 pub const DEFAULT_POLICY: &str = r#"

@@ -5,6 +5,9 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::pem::*;
 use crate::{Failure, Feature, encoding};
 
 const BEGIN: &str = "-----BEGIN ";

@@ -14,6 +14,9 @@ use serde_json::Value;
 pub use self::openapi::openapi;
 use self::schema::{SchemaDirection, to_openapi_schema};
 use super::{Failure, IntoResponse as _, PlainJson, Response, Row};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::reference::*;
 
 /// The fields of a schema: name, type, description.
 pub fn fields(schema: &Value) -> impl Iterator<Item = (&str, &str, &str)> {

@@ -27,6 +27,9 @@ use super::{
     ZeroizingVec, pem,
     tls::{self, ServerVerificationMode, ServerVerifier},
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::remote::*;
 
 /// Longest time for a call, from connecting to the last byte.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

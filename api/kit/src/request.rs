@@ -8,6 +8,9 @@ use super::{
     Failure, Page, RenewalParams, RequestFields, Transaction, TtlCalculation, ZeroizingVec,
     managed::ManagedKeys,
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::request::*;
 
 /// What a request wants, whatever method it came with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -45,6 +45,14 @@ pub struct Row {
     pub auth: AuthRequirement,
     /// Where.
     pub placement: Placement,
+    #[deprecated(since = "0.3.0", note = "use `auth`")]
+    #[doc(hidden)]
+    #[allow(deprecated)]
+    pub who: crate::compat::Who,
+    #[deprecated(since = "0.3.0", note = "use `placement`")]
+    #[doc(hidden)]
+    #[allow(deprecated)]
+    pub runs: crate::compat::Where,
     /// Whether it changes nothing, though it may be a POST.
     pub only_reads: bool,
     /// See [`Endpoint::looks_up`](crate::Endpoint::looks_up).
@@ -78,6 +86,13 @@ pub struct Row {
 }
 
 impl Row {
+    /// The only place that changes `auth` and `placement`, so that their deprecated copies agree with them.
+    #[allow(deprecated)]
+    pub(crate) fn set_auth_and_placement(&mut self, auth: AuthRequirement, placement: Placement) {
+        (self.auth, self.who) = (auth, auth.into());
+        (self.placement, self.runs) = (placement, placement.into());
+    }
+
     /// Adds the fields of a request to `sent`, under their current names.
     pub(crate) fn add_fields<'a>(
         &self,

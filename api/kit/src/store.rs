@@ -22,6 +22,9 @@ pub use super::handlers::{
 use super::{
     Failure, Lease, Page, Secret, ZeroizingVec, page::LabelFn, password, record, response,
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::store::*;
 
 /// See [`StoredRecord::VERSIONED`].
 const FOLDER_VERSIONS: &str = "folder-version";

@@ -24,6 +24,9 @@ use super::{
     pem, reference,
     unsupported::{self, UnsupportedField},
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::table::*;
 
 /// A row and what carries it out.
 pub struct Endpoint<E = ()> {
@@ -71,12 +74,16 @@ impl<E: Sync + 'static> Endpoint<E> {
         request_schema: fn() -> Value,
         response_schema: fn() -> Value,
     ) -> Self {
+        let (auth, placement) = (AuthRequirement::Capability, Placement::AnyNode);
+        #[allow(deprecated, reason = "`who` and `runs`")]
         let row = Row {
             operation,
             pattern,
             help,
-            auth: AuthRequirement::Capability,
-            placement: Placement::AnyNode,
+            auth,
+            placement,
+            who: auth.into(),
+            runs: placement.into(),
             only_reads: !operation.is_write(),
             looks_up: false,
             may_be_repeated: true,
@@ -106,7 +113,7 @@ impl<E: Sync + 'static> Endpoint<E> {
     /// Instead of whoever has the capability.
     #[must_use]
     pub fn auth(mut self, auth: AuthRequirement) -> Self {
-        self.row.auth = auth;
+        self.row.set_auth_and_placement(auth, self.row.placement);
         self
     }
 
@@ -153,7 +160,7 @@ impl<E: Sync + 'static> Endpoint<E> {
     /// [atomic](Endpoint::atomic).
     #[must_use]
     pub fn runs_on(mut self, placement: Placement) -> Self {
-        self.row.placement = placement;
+        self.row.set_auth_and_placement(self.row.auth, placement);
         self.row.has_effects |= placement == Placement::Leader && !self.row.only_reads;
         self
     }

@@ -14,6 +14,9 @@ mod timestamp;
 
 use self::functions::{TemplateFunction, TemplateValue};
 use super::Failure;
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::template::*;
 
 /// Longest template, bytes.
 const MAX_TEMPLATE_BYTES: usize = 4096;

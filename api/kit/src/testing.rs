@@ -27,6 +27,9 @@ use super::{
     MountLookup, Operation, ReadWriteSet, RenewalParams, Request, RequestFields, RequestMount,
     Response, StorageView, StorageWrite, StoredValue, TokenSettings, Transaction, ZeroizingVec,
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::testing::*;
 
 /// A mount, who asks it, and when. Change what a test is about.
 pub struct TestMount<'t, E: 'static = ()> {

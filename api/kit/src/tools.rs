@@ -11,6 +11,9 @@ use super::{
     cpu_pool::{MAX_INLINE_BYTES, run_on_cpu_pool_if},
     crypto, encoding, random,
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::tools::*;
 
 /// Bytes, if nobody says how many.
 const DEFAULT_RANDOM_BYTES: i64 = 32;

@@ -4,6 +4,9 @@
 
 use serde_json::Value;
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::unsupported::*;
 use crate::{Failure, RequestFields, duration, fields::parse_bool};
 
 /// Such a field; see [`Endpoint::unsupported`](crate::Endpoint::unsupported).

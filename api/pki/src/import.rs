@@ -21,6 +21,9 @@ use crate::{
 pub use crate::acme::import::{
     AcmeAccount, acme_account, acme_binding, acme_certificate, acme_settings,
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::import::*;
 
 /// Stands for the CRL of revocations that no issuer publishes.
 const UNASSIGNED_CRL_ID: &str = "unassigned";

@@ -48,6 +48,7 @@ mod ca;
 mod ca_subject;
 mod cert_store;
 mod certs;
+mod compat;
 mod config;
 mod constraints;
 mod cpu_work;

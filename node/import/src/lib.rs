@@ -18,6 +18,7 @@
     )
 )]
 
+mod compat;
 mod convert;
 mod engines;
 mod error;
@@ -41,3 +42,6 @@ pub use self::{
     report::{ConversionReport, FindingEffect, ImportFinding, ImportRecordCounts},
     source::{SourceProduct, SourceSnapshot},
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::root::*;

@@ -13,6 +13,9 @@ use url::Url;
 use zeroize::Zeroizing;
 
 use super::xml;
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::aws_sigv4::*;
 
 /// The content type of a request to a query API.
 pub const FORM: &str = "application/x-www-form-urlencoded";

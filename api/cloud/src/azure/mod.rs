@@ -19,6 +19,9 @@ use url::Url;
 
 use self::CredentialsError::Misconfigured;
 use crate::access_token::{self, read_file};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::azure::*;
 pub use crate::{
     access_token::AccessToken,
     source::{CredentialsError, Environment},

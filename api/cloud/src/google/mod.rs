@@ -25,6 +25,9 @@ use self::{
     service_account::ServiceAccount,
 };
 use crate::access_token::{self, read_file};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::google::*;
 pub use crate::{
     access_token::AccessToken,
     source::{CredentialsError, Environment},

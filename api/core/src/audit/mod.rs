@@ -55,6 +55,9 @@ pub use self::{
     },
     verify::{AuditFinding, AuditFindingKind, AuditVerifyReport, verify},
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::audit::*;
 
 /// How long a request waits for a device to take its record.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -18,6 +18,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::format0::*;
 use crate::{
     ports::{Barrier, BarrierError, RequestId, SealWrap, StoredBatch},
     state::{

@@ -61,6 +61,9 @@ use self::{
     timeouts::deadline_with_margin,
     timer_pool::{Elapsed, TimerPool},
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::http::*;
 pub use crate::message::{
     client::{Certificates, ClientAddr},
     error,

@@ -29,3 +29,6 @@ pub fn facts(mount: &Mount) -> strongroom_kit::RequestMount<'_> {
 
 mod token_roles;
 pub use self::token_roles::token_role;
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::import::*;

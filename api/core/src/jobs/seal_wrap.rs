@@ -14,6 +14,9 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::wrapped_responses::{self, WrappedResponsePass};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::seal_wrap::*;
 use crate::{
     ports::{Precondition, RequestId, StoreError},
     state::{

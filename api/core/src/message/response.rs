@@ -20,6 +20,9 @@ use strongroom_kit::{
 };
 use zeroize::Zeroizing;
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::http_response::*;
 use crate::ports::{BodyStream, BoxError};
 
 /// Longest body that is remembered with a command, bytes; a longer one leaves only that there was one.

@@ -3,6 +3,10 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::ports_integrity::*;
+
 /// The result of a scrub and a digest comparison on every member.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct ClusterIntegrityReport {

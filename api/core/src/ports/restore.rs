@@ -2,6 +2,10 @@
 
 use serde::Serialize;
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::ports_restore::*;
+
 /// Response header with one warning of a restore, whose 204 has no body.
 pub const WARNING_HEADER: &str = "x-strongroom-warning";
 

@@ -6,6 +6,9 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::rewrap::ValueCounts;
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::seal_keys::*;
 use crate::ports::ClusterKeys;
 
 /// A key in an HSM, a static key, a transit key, a cloud key or key version, or one set of unseal keys.

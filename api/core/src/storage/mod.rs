@@ -51,6 +51,9 @@ pub(crate) use self::{
     layer::LayerSource,
     reencrypt::{ReencryptOutcome, ReencryptedValue},
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::storage::*;
 use crate::ports::{Barrier, BarrierError, SealWrap, Store, Timer};
 
 static GET_TIMER: Timer = Timer::new(

@@ -2,6 +2,9 @@
 
 use strongroom_kit::{Endpoints, Row, equivalent::VaultEquivalents};
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::reference::*;
 use crate::state::catalog::catalog;
 use crate::sys;
 

@@ -9,6 +9,9 @@
 use zeroize::Zeroizing;
 
 use super::literals;
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::hcl_syntax::*;
 
 const MAX_DEPTH: usize = 32;
 

@@ -25,6 +25,9 @@ pub use self::{
     legacy::{CertificatePurpose, direct_issuer},
     servers::{ServerVerificationMode, ServerVerifier},
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::tls::*;
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(aws_lc_rs::default_provider()));

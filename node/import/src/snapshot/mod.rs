@@ -32,6 +32,9 @@ use self::{
     seal::{SEAL_CONFIG_PATH, STORED_KEYS_PATH, SealBlobProto},
     state::SpoolIndexEntry,
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::snapshot::*;
 use crate::{
     ImportError, SourceSnapshot,
     source::{SourceRecord, SourceValueReader as _},

@@ -25,6 +25,9 @@ use zeroize::Zeroizing;
 
 pub use self::{metadata::instance_region, profile::profile_region};
 use super::{sigv4::SigV4Signer, xml};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::aws_credentials::*;
 pub use crate::source::{CredentialsError, Environment};
 
 /// Of a profile or token file, in bytes.

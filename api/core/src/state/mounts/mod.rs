@@ -34,6 +34,9 @@ use super::{
     engines,
     namespaces::{self, Namespace, NamespaceState},
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::mounts::*;
 use crate::storage::{Batch, Layer, Storage, StorageEntry, StorageError};
 
 /// What clients see as the version of every engine.

@@ -39,6 +39,9 @@ pub use self::{
     stored::{StoredPolicy, clean_name},
     subject::PolicySubject,
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::policy::*;
 
 /// A policy that has been understood.
 pub struct AclPolicy {

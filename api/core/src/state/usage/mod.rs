@@ -21,6 +21,9 @@ use super::{
     mounts::{Mount, MountTable},
     token::{ACCESSORS_FOLDER, DEFAULT_POLICY, LEASES_FOLDER},
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::usage::*;
 use crate::state::catalog::catalog;
 use crate::{message::error::ApiError, storage::StorageError};
 

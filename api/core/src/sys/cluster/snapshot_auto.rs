@@ -26,6 +26,9 @@ use super::{
     destination::{Destination, StorageType, WithDestination},
     snapshot_locations::{self, BucketLocation, LOCATION_STORE},
 };
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::snapshot_auto::*;
 use crate::{
     message::response::to_json_object,
     ports::{Precondition, RequestId},
