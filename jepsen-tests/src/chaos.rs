@@ -1,4 +1,4 @@
-//! An HSM that does what a test tells it: a PKCS#11 module in front of a node's software HSM.
+//! Injects HSM faults through a PKCS#11 proxy module in front of a node's software HSM.
 
 use std::{
     fs,
@@ -11,14 +11,14 @@ use crate::{
     machine::{in_repository, softhsm_module},
 };
 
-/// The module of one node.
+/// The proxy module of one node.
 #[derive(Debug)]
 pub struct Chaos {
     dir: PathBuf,
 }
 
 impl Chaos {
-    /// Makes the module in `dir`, which exists; it passes every call on until it is ordered something.
+    /// Compiles the module in the existing directory `dir`. It forwards every call until [`Chaos::order`] sets a fault.
     ///
     /// # Panics
     /// If it does not compile.
@@ -39,7 +39,7 @@ impl Chaos {
         chaos
     }
 
-    /// Has a node of this configuration use the module from its next start on.
+    /// Makes the node with this configuration use the module from its next start.
     pub fn configure(&self, config: &mut NodeConfig) {
         config.lib = self.module();
         for (name, value) in [
@@ -65,7 +65,7 @@ impl Chaos {
         log.lines().map(str::to_owned).collect()
     }
 
-    /// What it does from now on; `chaos.c` says what there is, the empty order is nothing out of the ordinary.
+    /// Sets the fault to inject from now on. `chaos.c` lists the faults; an empty string clears the fault.
     pub fn order(&self, order: &str) {
         let temporary = self.dir.join("chaos.tmp");
         fs::write(&temporary, order).expect("an order for the HSM");

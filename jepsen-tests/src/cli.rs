@@ -1,4 +1,4 @@
-//! Command lines run against a node: `strongroom`, the real `bao`, Python with hvac.
+//! Runs command-line clients against a node: `strongroom`, the real `bao`, and Python with hvac.
 
 use std::{
     io::Write,
@@ -8,15 +8,15 @@ use std::{
 
 use serde_json::Value;
 
-/// Longest a command may take, seconds: what hangs is ended, and counts as failed.
+/// The timeout of a command in seconds. A command that exceeds it is killed and counts as failed.
 const LIMIT: &str = "60";
 
-/// What a command printed, and how it ended.
+/// The output and exit code of a command.
 #[derive(Clone, Debug)]
 pub struct Output {
     /// The command, for messages.
     pub command: String,
-    /// Exit code; 124 when it took too long, -1 when a signal ended it.
+    /// The exit code: 124 after a timeout, -1 if a signal killed the command.
     pub code: i32,
     /// Standard output.
     pub stdout: String,
@@ -25,10 +25,10 @@ pub struct Output {
 }
 
 impl Output {
-    /// Itself, if the command ended with `code`.
+    /// Asserts that the command exited with `code`, and returns `self`.
     ///
     /// # Panics
-    /// If it ended otherwise, with all that it printed.
+    /// On any other exit code. The message includes the command's output.
     #[must_use]
     #[track_caller]
     pub fn expect(self, code: i32) -> Self {
@@ -40,10 +40,10 @@ impl Output {
         self
     }
 
-    /// Itself, if the command succeeded.
+    /// Asserts that the command succeeded, and returns `self`.
     ///
     /// # Panics
-    /// If it did not.
+    /// If the command failed.
     #[track_caller]
     #[must_use]
     pub fn ok(self) -> Self {
@@ -53,7 +53,7 @@ impl Output {
     /// Standard output as JSON.
     ///
     /// # Panics
-    /// If it is none.
+    /// If the output is not valid JSON.
     #[must_use]
     #[track_caller]
     pub fn json(&self) -> Value {
@@ -73,7 +73,7 @@ impl Output {
     }
 }
 
-/// A command that inherits nothing that would point it to another server.
+/// Creates a command without the inherited environment variables that could point it to another server.
 #[must_use]
 pub fn clean(program: &Path) -> Command {
     let mut command = Command::new(program);
@@ -89,7 +89,7 @@ pub fn clean(program: &Path) -> Command {
     command
 }
 
-/// Runs `command` to its end, bounded in time, giving it `stdin`.
+/// Runs `command` to completion with `stdin` as its input, under a timeout.
 ///
 /// # Panics
 /// If it cannot be started.
@@ -111,6 +111,7 @@ pub fn run(command: &Command, stdin: &str) -> Output {
     if let Some(dir) = command.get_current_dir() {
         bounded.current_dir(dir);
     }
+
     let child = bounded
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -118,10 +119,11 @@ pub fn run(command: &Command, stdin: &str) -> Output {
         .spawn();
     let mut child = child.unwrap_or_else(|error| panic!("{bounded:?}: {error}"));
     if let Some(mut input) = child.stdin.take() {
-        // A command that does not read its input closes it: not our business.
+        // The write fails if the command closes its input without reading it, which is harmless.
         let _ = input.write_all(stdin.as_bytes());
     }
     let output = child.wait_with_output().expect("waiting for a command");
+
     let words: Vec<_> = command
         .get_args()
         .map(|arg| arg.to_string_lossy().into_owned())

@@ -1,10 +1,10 @@
-//! A blocking HTTP/1.1 client that says whether a request can have reached the server.
+//! A blocking HTTP/1.1 client that reports whether a failed request may have reached the server.
 //!
 //! In: method, path as it goes on the wire, JSON or raw bytes. Out: status, headers, body; or [`RequestError`].
 //!
 //! Invariants
-//! - Nothing is sent twice, no redirect is followed: a history must hold what happened, not what a library made of it.
-//! - [`RequestError::NotSent`] only if no byte of the request was handed to the connection.
+//! - The client never retries or follows redirects, so a history records exactly what happened.
+//! - [`RequestError::NotSent`] is returned only if no byte of the request was written to the connection.
 
 use std::{
     io::{self, Read, Write},
@@ -17,16 +17,16 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use rustls_pki_types::ServerName;
 use serde_json::Value;
 
-/// Longest answer read, bytes.
+/// The maximum size of a response in bytes.
 const MAX_ANSWER: usize = 64 << 20;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why there is no answer.
+/// Why a request has no response.
 #[derive(Debug)]
 pub enum RequestError {
-    /// No connection: the server has seen nothing of the request.
+    /// The connection failed, so the server has seen no part of the request.
     NotSent(String),
-    /// The request, or a part of it, went out: it may have been carried out.
+    /// All or part of the request was sent, so the server may have executed it.
     Unknown(String),
 }
 
@@ -41,19 +41,19 @@ impl std::fmt::Display for RequestError {
 
 impl std::error::Error for RequestError {}
 
-/// An answer.
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct Response {
     /// HTTP status.
     pub status: u16,
-    /// Names in lower case, in the order they came.
+    /// The headers in the order received, with lowercase names.
     pub headers: Vec<(String, String)>,
     /// The body, decoded from chunks.
     pub body: Vec<u8>,
 }
 
 impl Response {
-    /// The body as JSON, `null` if there is none or it is something else.
+    /// The body as JSON, or `null` if it is empty or invalid.
     #[must_use]
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or(Value::Null)
@@ -74,7 +74,7 @@ impl Response {
             .map(|(_, v)| v.as_str())
     }
 
-    /// The texts under `errors`.
+    /// The messages in the body's `errors` array.
     #[must_use]
     pub fn errors(&self) -> Vec<String> {
         let errors = self.json()["errors"]
@@ -87,10 +87,10 @@ impl Response {
             .collect()
     }
 
-    /// Itself, if the status is `status`.
+    /// Asserts that the status is `status`, and returns `self`.
     ///
     /// # Panics
-    /// If it is another one, with the body.
+    /// On any other status. The message includes the body.
     #[must_use]
     #[track_caller]
     pub fn expect(self, status: u16) -> Self {
@@ -99,7 +99,7 @@ impl Response {
     }
 }
 
-/// Talks to one server, with a new connection for each request.
+/// A client of one server that opens a new connection for each request.
 #[derive(Clone, Debug)]
 pub struct Client {
     addr: SocketAddr,
@@ -136,20 +136,20 @@ impl Client {
         self
     }
 
-    /// Gives up after `timeout`, counted from the connection's start.
+    /// Sets the request timeout, which includes the time to connect.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// Where it connects to.
+    /// The server's address.
     #[must_use]
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// One request, with a JSON body if there is one. `path` begins with `/` and is sent as it is.
+    /// Sends one request with an optional JSON body. `path` begins with `/` and is sent verbatim.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -165,7 +165,7 @@ impl Client {
         self.request_bytes(method, path.as_bytes(), &body)
     }
 
-    /// One request with any bytes as path and body.
+    /// Sends one request with arbitrary bytes as its path and body.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -179,14 +179,14 @@ impl Client {
         Connection::open(self)?.exchange(method, &head, body)
     }
 
-    /// Announces a body of `length` bytes, sends `part` of it, and goes away.
+    /// Announces a body of `length` bytes, sends only `part` of it, and disconnects.
     ///
     /// # Panics
     /// If the server cannot be reached.
     pub fn cut_off(&self, method: &str, path: &str, length: usize, part: &[u8]) {
         let head = self.head(method, path.as_bytes(), length, "close");
         let mut connection = Connection::open(self).expect("a connection");
-        // The server may have closed it: it is cut off either way.
+        // Errors are ignored: if the server has closed the connection, the body is truncated anyway.
         let _ = connection.stream.write_all(&[&head, part].concat());
         let _ = connection.stream.flush();
     }
@@ -245,7 +245,7 @@ impl Client {
     /// GET `/v1/PATH`.
     ///
     /// # Panics
-    /// If there is no answer.
+    /// If there is no response.
     #[must_use]
     #[track_caller]
     pub fn get(&self, path: &str) -> Response {
@@ -255,7 +255,7 @@ impl Client {
     /// PUT `/v1/PATH`.
     ///
     /// # Panics
-    /// If there is no answer.
+    /// If there is no response.
     #[must_use]
     #[track_caller]
     pub fn put(&self, path: &str, body: &Value) -> Response {
@@ -265,17 +265,17 @@ impl Client {
     /// DELETE `/v1/PATH`.
     ///
     /// # Panics
-    /// If there is no answer.
+    /// If there is no response.
     #[must_use]
     #[track_caller]
     pub fn delete(&self, path: &str) -> Response {
         self.must("DELETE", path, None)
     }
 
-    /// LIST `/v1/PATH`: the names, empty if there is nothing.
+    /// LIST `/v1/PATH`. Returns the keys, or an empty list on 404.
     ///
     /// # Panics
-    /// If there is no answer, or one that is neither 200 nor 404.
+    /// If there is no response, or its status is neither 200 nor 404.
     #[must_use]
     #[track_caller]
     pub fn list(&self, path: &str) -> Vec<String> {
@@ -304,7 +304,7 @@ impl Client {
     }
 }
 
-/// Keeps its connection from request to request, as real clients do.
+/// A client that reuses its connection across requests, as real clients do.
 #[derive(Debug)]
 pub struct Session {
     client: Client,
@@ -321,7 +321,7 @@ impl Session {
         }
     }
 
-    /// Sends the token and headers of `client`, a client of the same server, from now on.
+    /// Uses the token and headers of `client` from now on. It must be a client of the same server.
     pub fn act_as(&mut self, client: Client) {
         self.client = client;
     }
@@ -342,6 +342,7 @@ impl Session {
         let head = self
             .client
             .head(method, path.as_bytes(), body.len(), "keep-alive");
+
         let mut connection = match self.connection.take() {
             Some(mut connection) => {
                 connection.deadline = Instant::now() + self.client.timeout;
@@ -349,6 +350,7 @@ impl Session {
             }
             None => Connection::open(&self.client)?,
         };
+
         let answer = connection.exchange(method, &head, &body)?;
         let closes = answer
             .header("connection")
@@ -399,7 +401,7 @@ impl Connection {
         head: &[u8],
         body: &[u8],
     ) -> Result<Response, RequestError> {
-        // A server may refuse a long body before it has all of it: its answer counts, not that the rest did not go out.
+        // A server may reject a large body before it has read all of it, so a response takes precedence over a write error.
         let sent = self.send(head).and_then(|()| self.send(body));
         match (self.receive(method), sent) {
             (Ok(answer), _) => Ok(answer),
@@ -423,6 +425,7 @@ impl Connection {
             if status == 100 {
                 continue;
             }
+
             let mut answer = Response {
                 status,
                 headers,
@@ -431,6 +434,7 @@ impl Connection {
             if method == "HEAD" || matches!(status, 204 | 304) {
                 return Ok(answer);
             }
+
             answer.body = if answer
                 .header("transfer-encoding")
                 .is_some_and(|v| v.eq_ignore_ascii_case("chunked"))
@@ -454,7 +458,7 @@ impl Connection {
         Ok(left)
     }
 
-    /// Reads some more; `false` at the end.
+    /// Appends more bytes to the read buffer. Returns `false` at the end of the stream.
     fn more(&mut self) -> io::Result<bool> {
         if self.read.len() > MAX_ANSWER {
             return Err(malformed("longer than anything we ask for"));

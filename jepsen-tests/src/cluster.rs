@@ -1,7 +1,6 @@
-//! A cluster of real processes, on 127.0.0.1 or in network namespaces, and what can be done to it.
+//! Starts and controls a cluster of real processes, on 127.0.0.1 or in network namespaces.
 //!
-//! Nodes have numbers from 1. Every node has its own directory with its configuration, its data, its log and its copy
-//! of the HSM.
+//! Nodes are numbered from 1. Each has its own directory with its configuration, data, log and copy of the HSM token.
 
 use std::{
     fs,
@@ -30,22 +29,21 @@ use crate::{
     tls::Tls,
 };
 
-/// A node of three that starts together with others on two cores is unsealed after a few seconds; this is for a machine
-/// that does other things too.
+/// The timeout of most waits. Three nodes that start together on two cores unseal within a few seconds; the margin is for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What a cluster is made of.
+/// The parameters of a new cluster.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Path of `strongroom`.
     pub binary: PathBuf,
     /// Number of nodes.
     pub nodes: usize,
-    /// Whether the seal key is on the tokens before the first start. If not, init makes it (`generate_key`).
+    /// Whether the seal key is on the tokens before the first start. Otherwise init generates it (`generate_key`).
     pub key_made_before: bool,
 }
 
-/// What `sys/init` gave.
+/// The result of `sys/init`.
 #[derive(Clone, Debug)]
 pub struct Init {
     /// Shares of the recovery key in hex, or of the unseal key if operators unseal the nodes.
@@ -59,7 +57,7 @@ struct Node {
     dir: PathBuf,
     config: NodeConfig,
     token: Token,
-    /// The server it runs, if not the cluster's.
+    /// Overrides the cluster's server binary for this node.
     binary: Option<PathBuf>,
     process: Option<Process>,
 }
@@ -80,38 +78,38 @@ impl Node {
     }
 }
 
-/// Processes, directories and HSMs of one cluster; everything ends and goes when it is dropped.
+/// The processes, directories and HSMs of one cluster. Dropping it kills the processes and removes the files.
 ///
-/// With `STRONGROOM_TEST_KEEP` set, the directory of a test that failed stays; with `always` in it, every one.
+/// If `STRONGROOM_TEST_KEEP` is set, the directory of a failed test is kept. With the value `always`, every directory is kept.
 #[derive(Debug)]
 pub struct Cluster {
-    // Dropped in this order: processes before their files, the turn last.
+    // Fields drop in this order: processes before their files, and the `Turn` last.
     nodes: Vec<Node>,
     golden: Token,
     tls: Tls,
     init: Option<Init>,
     binary: PathBuf,
     network: Option<Arc<Network>>,
-    /// How many nodes of the network belong to a cluster before this one.
+    /// The number of nodes in a shared network that belong to the preceding cluster.
     offset: usize,
     dir: Option<TempDir>,
     _turn: Arc<Turn>,
 }
 
 impl Cluster {
-    /// Everything that `options` asks for, with no process started.
+    /// Creates the directories, tokens and configuration files for `options`, without starting a process.
     #[must_use]
     pub fn prepare(options: &Options) -> Self {
         Self::prepare_in(options, |_| None)
     }
 
-    /// As [`Cluster::prepare`], the nodes in the network that `network` makes of their number.
+    /// As [`Cluster::prepare`], but puts the nodes in the network that `network` creates for the given node count.
     pub fn prepare_in(options: &Options, network: impl FnOnce(usize) -> Option<Network>) -> Self {
         let turn = Arc::new(Turn::wait());
         Self::assemble(options, turn, network(options.nodes).map(Arc::new), 0, None)
     }
 
-    /// Two clusters with different HSM tokens and keys. They share a turn, the API's CA, and the network that `network` makes for all nodes.
+    /// Prepares two clusters with different HSM tokens and keys. They share a [`Turn`], the API's CA, and the network that `network` creates for all nodes.
     pub fn prepare_pair(
         options: &Options,
         network: impl FnOnce(usize) -> Option<Network>,
@@ -137,6 +135,7 @@ impl Cluster {
             .prefix("strongroom-test-")
             .tempdir()
             .expect("temporary directory");
+
         let addresses: Vec<IpAddr> = network
             .iter()
             .flat_map(|network| (1..=network.nodes()).map(|node| network.address(node).into()))
@@ -149,6 +148,7 @@ impl Cluster {
             Token::make(&golden)
         };
         fs::create_dir_all(dir.path().join("home")).expect("home directory");
+
         let mut cluster = Self {
             nodes: Vec::new(),
             golden,
@@ -163,7 +163,8 @@ impl Cluster {
         for _ in 0..options.nodes {
             cluster.add_node();
         }
-        // Every node lists all of them, as one configuration for all nodes would.
+
+        // Every node lists all nodes, as it would with a shared configuration file.
         let all: Vec<String> = (1..=options.nodes)
             .map(|number| cluster.url(number))
             .collect();
@@ -176,7 +177,7 @@ impl Cluster {
         cluster
     }
 
-    /// `nodes` running nodes, not initialised, that share a key made before.
+    /// Starts `nodes` uninitialized nodes that share an existing seal key.
     #[must_use]
     pub fn start(nodes: usize, binary: &str) -> Self {
         let options = Options {
@@ -189,7 +190,7 @@ impl Cluster {
         cluster
     }
 
-    /// `nodes` running, initialised, unsealed nodes that all vote.
+    /// Starts `nodes` nodes, initializes the cluster, and waits until all are unsealed voters.
     #[must_use]
     pub fn initialized(nodes: usize, binary: &str) -> Self {
         let mut cluster = Self::start(nodes, binary);
@@ -211,7 +212,7 @@ impl Cluster {
         }
     }
 
-    /// Starts the nodes that were prepared, initialises the cluster, and waits until all vote.
+    /// Starts the prepared nodes, initializes the cluster, and waits until all are voters.
     pub fn bring_up(&mut self) {
         self.spawn_all();
         self.init();
@@ -227,7 +228,7 @@ impl Cluster {
         }
     }
 
-    /// One more node that would join the others; not started. Gives its number.
+    /// Prepares one more node that joins the others once it is started. Returns its number.
     pub fn add_node(&mut self) -> usize {
         let number = self.nodes.len() + 1;
         let dir = self.dir().join(format!("node-{number}"));
@@ -236,6 +237,7 @@ impl Cluster {
             None => (Ipv4Addr::LOCALHOST.into(), free_port(), free_port()),
             Some(network) => (network.address(self.in_network(number)).into(), 8200, 8201),
         };
+
         let config = NodeConfig {
             name: format!("node-{number}"),
             host,
@@ -255,6 +257,7 @@ impl Cluster {
             extra: String::new(),
             environment: Vec::new(),
         };
+
         let token = self.golden.copy_to(&dir.join("hsm"));
         self.nodes.push(Node {
             dir,
@@ -267,7 +270,7 @@ impl Cluster {
         number
     }
 
-    /// Changes the configuration file of a node; read at its next start.
+    /// Changes a node's configuration file, which the node reads at its next start.
     pub fn configure(&mut self, number: usize, change: impl FnOnce(&mut NodeConfig)) {
         let tls = self.tls.clone();
         let node = self.node_mut(number);
@@ -279,14 +282,14 @@ impl Cluster {
         .expect("configuration file");
     }
 
-    /// The server that a node runs from its next start on; `None`: the cluster's.
+    /// Sets the server binary for a node's next start. `None` selects the cluster's binary.
     pub fn set_binary(&mut self, number: usize, binary: Option<&Path>) {
         self.node_mut(number).binary = binary.map(Path::to_owned);
     }
 
     // ---- processes --------------------------------------------------------------------------------------------------
 
-    /// Starts a node and waits until it answers on its API port.
+    /// Starts a node and waits until it responds on its API port.
     pub fn start_node(&mut self, number: usize) {
         self.spawn(number);
         self.wait_listening(number);
@@ -303,6 +306,7 @@ impl Cluster {
                 command
             }
         };
+
         let node = self.node_mut(number);
         assert!(!node.running(), "node {number} runs already");
         command.arg("server").arg(format!(
@@ -316,6 +320,7 @@ impl Cluster {
                 .iter()
                 .map(|(name, value)| (name, value)),
         );
+
         node.process = Some(Process::start(
             &format!("node {number}"),
             &mut command,
@@ -323,7 +328,7 @@ impl Cluster {
         ));
     }
 
-    /// SIGKILL. The node's copy of the HSM is restored, see [`crate::hsm`].
+    /// Sends SIGKILL and restores the node's copy of the HSM token; see [`crate::hsm`].
     pub fn kill9(&mut self, number: usize) {
         let golden = self.golden.clone();
         let node = self.node_mut(number);
@@ -333,7 +338,7 @@ impl Cluster {
         node.token.restore_from(&golden);
     }
 
-    /// SIGKILL. The node's copy of the HSM stays as it is, with a key that its init has made, unless it was destroyed.
+    /// Sends SIGKILL and keeps the node's HSM token, including a key that init generated, unless the kill destroyed the token.
     pub fn kill9_keep_token(&mut self, number: usize) {
         let golden = self.golden.clone();
         let node = self.node_mut(number);
@@ -345,7 +350,7 @@ impl Cluster {
         }
     }
 
-    /// SIGTERM, and waits until the node has stopped.
+    /// Sends SIGTERM and waits until the node has exited.
     pub fn terminate(&mut self, number: usize) -> ExitStatus {
         let process = self
             .node_mut(number)
@@ -355,12 +360,12 @@ impl Cluster {
         process.terminate(PATIENCE)
     }
 
-    /// SIGSTOP: the node is there and does nothing.
+    /// Sends SIGSTOP, so that the node exists but makes no progress.
     pub fn pause(&self, number: usize) {
         self.process(number).signal(Signal::STOP);
     }
 
-    /// SIGSTOP, and waits until no thread runs any more. One that is in the kernel, in a sync for one, does not come back.
+    /// Sends SIGSTOP and waits until no thread is running. A thread that is in the kernel, such as in a sync, does not return to user code.
     pub fn freeze(&self, number: usize) {
         self.pause(number);
         let tasks = format!("/proc/{}/task", self.pid(number));
@@ -368,18 +373,18 @@ impl Cluster {
             let mut tasks = fs::read_dir(&tasks).ok()?.flatten();
             let stands = |task: fs::DirEntry| {
                 let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
-                // The name before it is in parentheses and may hold anything.
+                // The state follows the command name, which is in parentheses and may contain any character.
                 let state = stat
                     .rsplit_once(") ")
                     .and_then(|(_, rest)| rest.chars().next());
-                // Gone, stopped, or in the kernel without being interrupted.
+                // The thread has exited, is stopped, or is in an uninterruptible wait.
                 matches!(state, None | Some('T' | 't' | 'D' | 'Z' | 'X'))
             };
             tasks.all(stands).then_some(())
         });
     }
 
-    /// SIGHUP; gives what the node logs about its seals.
+    /// Sends SIGHUP and returns the node's log message about reloading its seals.
     #[must_use]
     pub fn reload(&self, number: usize) -> String {
         let before = self.log_text(number).len();
@@ -391,7 +396,7 @@ impl Cluster {
         })
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub fn resume(&self, number: usize) {
         self.process(number).signal(Signal::CONT);
     }
@@ -400,18 +405,18 @@ impl Cluster {
     pub fn wipe(&mut self, number: usize) {
         let node = self.node_mut(number);
         assert!(!node.running(), "node {number} runs");
-        // It may be a link to a disk of the node's own.
+        // The data directory may be a symbolic link to the node's own disk.
         let data = node.data().canonicalize().expect("data directory");
         fs::remove_dir_all(&data).expect("removing data");
         fs::create_dir_all(data).expect("data directory");
     }
 
-    /// Whether the process is there.
+    /// Whether the node's process is running.
     pub fn runs(&mut self, number: usize) -> bool {
         self.node_mut(number).running()
     }
 
-    /// Waits until the process has ended by itself.
+    /// Waits until the node's process exits on its own.
     pub fn wait_ended(&mut self, number: usize) -> ExitStatus {
         let process = self
             .node_mut(number)
@@ -425,7 +430,7 @@ impl Cluster {
 
     // ---- the HSM ----------------------------------------------------------------------------------------------------
 
-    /// The token every copy comes from.
+    /// The token from which every node's token is copied.
     #[must_use]
     pub fn golden(&self) -> &Token {
         &self.golden
@@ -437,7 +442,7 @@ impl Cluster {
         &self.node(number).token
     }
 
-    /// Makes a node's copy, with the key its init has generated, the golden one.
+    /// Makes a node's token, with the key that its init generated, the golden token, and copies it to the other nodes.
     pub fn adopt_token_of(&mut self, number: usize) {
         let made = self.node(number).token.clone();
         self.golden.restore_from(&made);
@@ -448,7 +453,7 @@ impl Cluster {
         }
     }
 
-    /// Gives a node that has never run the data directory `data`, and the token in `hsm` to all.
+    /// Moves the data directory `data` to a node that has never run, and copies the token in `hsm` to all nodes.
     pub fn take_over(&mut self, number: usize, data: &Path, hsm: &Path) {
         fs::remove_dir_all(self.data_dir(number)).expect("removing data");
         fs::rename(data, self.data_dir(number)).expect("data directory");
@@ -460,21 +465,22 @@ impl Cluster {
 
     // ---- init, waiting ----------------------------------------------------------------------------------------------
 
-    /// Initialises through node 1 with three shares, two of which suffice.
+    /// Initializes the cluster through node 1, with three shares and a threshold of two.
     pub fn init(&mut self) -> Init {
         let by_hand = self.seal_status(1)["recovery_seal"] == false;
         let what = if by_hand { "secret" } else { "recovery" };
-        let (shares, threshold) = (format!("{what}_shares"), format!("{what}_threshold"));
+        let shares = format!("{what}_shares");
+        let threshold = format!("{what}_threshold");
         let answer = self
             .anonymous(1)
             .put("sys/init", &json!({shares: 3, threshold: 2}));
         self.keep_init(&answer.expect(200).json())
     }
 
-    /// Remembers what an init on the command line or over HTTP gave.
+    /// Stores the keys and root token from an init response of the command line or the API.
     ///
     /// # Panics
-    /// If it is not the answer of an init.
+    /// If `answer` is not an init response.
     pub fn keep_init(&mut self, answer: &Value) -> Init {
         let names = [
             "recovery_keys",
@@ -499,7 +505,7 @@ impl Cluster {
         init
     }
 
-    /// Gives a node two of the unseal keys that init has given.
+    /// Submits two of the unseal keys from init to a node.
     ///
     /// # Panics
     /// If that does not unseal it.
@@ -513,7 +519,7 @@ impl Cluster {
         self.wait_unsealed(number);
     }
 
-    /// Waits until a node answers on its API port, whatever it says.
+    /// Waits until a node responds on its API port, with any status.
     pub fn wait_listening(&mut self, number: usize) {
         let client = self.anonymous(number).with_timeout(Duration::from_secs(2));
         wait_for(&format!("node {number} to listen"), PATIENCE, || {
@@ -527,7 +533,7 @@ impl Cluster {
         });
     }
 
-    /// Status of `sys/health`, 0 when nobody answers. Whether there is a leader does not count.
+    /// The status of `sys/health`, or 0 if the node does not respond. The status does not depend on whether there is a leader.
     #[must_use]
     pub fn health(&self, number: usize) -> u16 {
         let client = self.anonymous(number).with_timeout(Duration::from_secs(2));
@@ -578,7 +584,7 @@ impl Cluster {
         });
     }
 
-    /// Waits until every one of `numbers` is unsealed and serves; what the first one logged last that ended instead.
+    /// Waits until all of `numbers` are unsealed and serving. If one exits instead, returns the end of its log.
     pub fn wait_unsealed_or_ended(&mut self, numbers: &[usize]) -> Option<String> {
         let numbers = numbers.to_vec();
         wait_for("nodes to unseal themselves, or to end", PATIENCE, || {
@@ -628,7 +634,7 @@ impl Cluster {
             .unwrap_or_default()
     }
 
-    /// The number of the node that says it leads.
+    /// The number of the first node that reports itself as the leader.
     #[must_use]
     pub fn find_leader(&self) -> Option<usize> {
         (1..=self.nodes.len()).find(|number| {
@@ -644,7 +650,7 @@ impl Cluster {
         wait_for("a leader", PATIENCE, || self.find_leader())
     }
 
-    /// A running node that does not lead.
+    /// A running node that is not the leader.
     ///
     /// # Panics
     /// If there is none.
@@ -668,10 +674,10 @@ impl Cluster {
         self.nodes.is_empty()
     }
 
-    /// Directory of everything.
+    /// The directory that contains all of the cluster's files.
     ///
     /// # Panics
-    /// Never: it is there until the cluster is dropped.
+    /// Never: the directory exists until the cluster is dropped.
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.dir.as_ref().expect("there until drop").path()
@@ -685,16 +691,16 @@ impl Cluster {
         self.dir()
     }
 
-    /// Home directory of the command lines.
+    /// The home directory for command-line clients.
     #[must_use]
     pub fn home(&self) -> PathBuf {
         self.dir().join("home")
     }
 
-    /// The network between the nodes, if they have one of their own.
+    /// The network between the nodes.
     ///
     /// # Panics
-    /// If they have not.
+    /// If the cluster runs on loopback.
     #[must_use]
     pub fn network(&self) -> &Network {
         self.network
@@ -738,14 +744,14 @@ impl Cluster {
         &self.node(number).config.name
     }
 
-    /// Where a node's API is.
+    /// The address of a node's API listener.
     #[must_use]
     pub fn api_socket(&self, number: usize) -> SocketAddr {
         let config = &self.node(number).config;
         SocketAddr::from((config.host, config.api_port))
     }
 
-    /// Where a node's port for other nodes is.
+    /// A node's cluster address.
     #[must_use]
     pub fn cluster_socket(&self, number: usize) -> SocketAddr {
         let config = &self.node(number).config;
@@ -788,16 +794,17 @@ impl Cluster {
         self.process(number).pid()
     }
 
-    /// No node has logged a panic, nor a WARN or ERROR that is in none of the lists in `allowed` (see [`logs`]).
+    /// Asserts that no node has logged a panic, or a WARN or ERROR that matches none of the lists in `allowed` (see [`logs`]).
     ///
     /// # Panics
-    /// With the lines, if one has.
+    /// If a node has. The message includes the lines.
     #[track_caller]
     pub fn assert_logs_clean(&self, allowed: &[&[&str]]) {
         let allowed = allowed.concat();
         for number in 1..=self.nodes.len() {
             let lines = logs::surprises(&self.log(number), &allowed);
-            let (count, shown) = (lines.len(), &lines[..lines.len().min(20)]);
+            let count = lines.len();
+            let shown = &lines[..lines.len().min(20)];
             assert!(
                 count == 0,
                 "node {number} has logged {count} surprises:\n{}",
@@ -806,10 +813,10 @@ impl Cluster {
         }
     }
 
-    /// No node has logged a panic.
+    /// Asserts that no node has logged a panic.
     ///
     /// # Panics
-    /// With the lines, if one has.
+    /// If a node has. The message includes the lines.
     #[track_caller]
     pub fn assert_no_panics(&self) {
         for number in 1..=self.nodes.len() {
@@ -850,6 +857,7 @@ impl Drop for Cluster {
         {
             eprintln!("everything is in {}", dir.keep().display());
         }
+
         if !std::thread::panicking() {
             return;
         }
@@ -859,11 +867,12 @@ impl Drop for Cluster {
                 node.config.name,
                 logs::tail(&node.log(), 25)
             );
-            // Also those before the tail: `deploy/test` retries no test in which a node has panicked.
+            // Also print panics that precede the tail: `deploy/test` does not retry a test in which a node has panicked.
             for line in logs::panics(&node.log()) {
                 eprintln!("{line}");
             }
         }
+
         if keep.is_some()
             && let Some(dir) = self.dir.take()
         {

@@ -7,12 +7,12 @@ use std::{
 
 use crate::tls::Tls;
 
-/// What is in a node's configuration file.
+/// The settings in a node's configuration file.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     /// `node_id`.
     pub name: String,
-    /// Where it listens.
+    /// The address on which the node listens.
     pub host: IpAddr,
     /// Port of the API.
     pub api_port: u16,
@@ -30,19 +30,19 @@ pub struct NodeConfig {
     pub key_label: String,
     /// `generate_key` of the seal.
     pub generate_key: bool,
-    /// Written in place of the HSM's `seal`, as it is.
+    /// A stanza that replaces the HSM's `seal` stanza verbatim.
     pub seal: Option<String>,
     /// Addresses of `retry_join` blocks.
     pub retry_join: Vec<String>,
     /// `log_level`.
     pub log_level: &'static str,
-    /// Written into the listener, as it is.
+    /// Text inserted verbatim into the `listener` stanza.
     pub listener_extra: String,
-    /// Written into the storage, as it is.
+    /// Text inserted verbatim into the `storage` stanza.
     pub storage_extra: String,
-    /// Written at the end, as it is.
+    /// Text appended verbatim to the file.
     pub extra: String,
-    /// Environment of the process, besides the HSM's.
+    /// Environment variables of the process, in addition to the HSM's.
     pub environment: Vec<(String, String)>,
 }
 
@@ -61,6 +61,7 @@ impl NodeConfig {
             extra,
             ..
         } = self;
+
         let ca = tls.ca_file.display();
         let joins: String = self
             .retry_join
@@ -69,6 +70,7 @@ impl NodeConfig {
                 format!("  retry_join {{\n    leader_api_addr = \"{address}\"\n    leader_ca_cert_file = \"{ca}\"\n  }}\n")
             })
             .collect();
+
         format!(
             r#"cluster_name  = "strongroom-test"
 api_addr      = "https://{host}:{api_port}"

@@ -1,8 +1,6 @@
-//! Disks that lose power: a file system of its own for each node, in a file, mounted through the loop device.
+//! Simulates power loss. Each node gets its own file system in an image file, mounted through a loop device.
 //!
-//! [`power_off`] tells the file system to go down without writing its journal: what was not synced is gone after the next
-//! mount, files and renames too, as when the machine loses power. `kill -9` cannot find a missing sync: the kernel writes
-//! what a dead process has left behind.
+//! [`power_off`] shuts the file system down without flushing its journal. As after a real power loss, everything that was not synced is gone after the next mount, including new files and renames. `kill -9` cannot reveal a missing sync, because the kernel still writes the dead process's data.
 //!
 //! Needs root, loop devices, e2fsprogs and xfsprogs.
 //!
@@ -17,9 +15,9 @@ use std::{
 
 use crate::machine::{program, wait_for};
 
-/// Size of an image, bytes; it holds holes only until something is written. XFS wants 300 MB at least.
+/// The size of an image in bytes. The file is sparse. XFS requires at least 300 MB.
 const SIZE: u64 = 400 << 20;
-/// Takes the file systems down at once. Python, because this crate allows itself no `unsafe`.
+/// Shuts the given file systems down together. It is Python because this crate forbids `unsafe`.
 const GOING_DOWN: &str = "
 import fcntl, os, struct, sys
 FS_IOC_SHUTDOWN, NO_LOG_FLUSH = 0x8004587D, 2
@@ -27,16 +25,16 @@ for fd in [os.open(path, os.O_RDONLY) for path in sys.argv[1:]]:
     fcntl.ioctl(fd, FS_IOC_SHUTDOWN, struct.pack('I', NO_LOG_FLUSH))
 ";
 
-/// Which file system.
+/// The type of file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// ext4, journal and all, with Debian's defaults.
+    /// ext4 with a journal and Debian's defaults.
     Ext4,
     /// XFS, with Debian's defaults.
     Xfs,
 }
 
-/// One file system in a file, mounted; unmounted when dropped.
+/// A mounted file system in an image file. Dropping it unmounts it.
 #[derive(Debug)]
 pub struct Disk {
     image: PathBuf,
@@ -44,16 +42,17 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Makes the file system in `dir` and mounts it there.
+    /// Creates the file system in `dir` and mounts it there.
     ///
     /// # Panics
-    /// If this machine or user cannot do that, with what is missing.
+    /// If this machine or user cannot do that. The message says what is missing.
     #[must_use]
     pub fn make(dir: &Path, kind: Kind) -> Self {
         assert!(
             rustix::process::geteuid().is_root(),
             "disks that lose power are mounted images, and mounting needs root"
         );
+
         fs::create_dir_all(dir).expect("directory of a disk");
         let disk = Self {
             image: dir.join("image"),
@@ -62,12 +61,13 @@ impl Disk {
         fs::create_dir_all(&disk.mount).expect("mount point");
         let image = fs::File::create(&disk.image).expect("image");
         image.set_len(SIZE).expect("size of the image");
+
         let mut make = match kind {
             Kind::Ext4 => {
                 let mut make = Command::new(program("mkfs.ext4", "e2fsprogs"));
-                // No thread of the kernel's that goes on initialising it in the background.
+                // Disable lazy initialization by a background kernel thread.
                 make.args(["-q", "-F", "-E", "lazy_itable_init=0,lazy_journal_init=0"]);
-                // No blocks for root alone: a full disk is full for the server, too.
+                // Reserve no blocks for root, so that a full disk is also full for the server.
                 make.args(["-m", "0"]);
                 make
             }
@@ -82,29 +82,29 @@ impl Disk {
         disk
     }
 
-    /// Where it is mounted.
+    /// The mount point.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.mount
     }
 
-    /// Mounts it; the file system recovers as after any crash.
+    /// Mounts the file system, which recovers as it would after any crash.
     pub fn mount(&self) {
         let mut mount = Command::new(program("mount", "mount"));
         must(mount.args(["-o", "loop"]).arg(&self.image).arg(&self.mount));
     }
 
-    /// Writes everything that is on its way to it.
+    /// Flushes all pending writes to the image.
     pub fn sync(&self) {
         let mut sync = Command::new(program("sync", "coreutils"));
         must(sync.arg("-f").arg(&self.mount));
     }
 
-    /// Takes all free space but about `free` bytes.
+    /// Fills the file system until about `free` bytes remain.
     pub fn fill(&self, free: u64) {
         let ballast = fs::File::create(self.mount.join("ballast")).expect("ballast");
         let mut size = 0;
-        // In ever smaller steps: others write meanwhile, and the file system needs blocks of its own.
+        // Use decreasing steps, because other processes write concurrently and the file system needs blocks for itself.
         for step in [16 << 20, 1 << 20, 4096] {
             loop {
                 let stat = rustix::fs::statvfs(&self.mount).expect("free space");
@@ -134,7 +134,7 @@ impl Disk {
         }
     }
 
-    /// Unmounts it; nobody uses it any more, but the kernel may need a moment to see that.
+    /// Unmounts the unused file system. Retries because the kernel may briefly still consider it busy.
     pub fn unmount(&self) {
         wait_for("a disk to be let go", Duration::from_secs(10), || {
             self.try_unmount().then_some(())
@@ -156,7 +156,7 @@ impl Drop for Disk {
             }
             std::thread::sleep(Duration::from_millis(50));
         }
-        // As good as it gets: gone as soon as the last process has let go.
+        // Fall back to a lazy unmount, which completes when the last process releases the file system.
         let mut lazily = Command::new(program("umount", "mount"));
         let _ = lazily
             .arg("-l")
@@ -166,11 +166,10 @@ impl Drop for Disk {
     }
 }
 
-/// Power off, for all `disks` at once: what is not on them by now never comes. Until they are mounted again they answer
-/// everything with an error.
+/// Cuts the power to all `disks` at once, which loses all unsynced data. All I/O fails until they are mounted again.
 ///
 /// # Panics
-/// If a file system does not go down.
+/// If a file system does not shut down.
 pub fn power_off(disks: &[&Disk]) {
     let mut down = Command::new(program("python3", "python3"));
     must(
@@ -198,7 +197,7 @@ mod tests {
 
     use super::*;
 
-    /// What is synced stays, what is not synced goes: else the runs on these disks would prove nothing.
+    /// Synced data must survive and unsynced data must be lost, or runs on these disks would prove nothing.
     #[test]
     #[ignore = "needs root: deploy/test root-tests"]
     fn a_disk_without_power_keeps_what_was_synced_and_nothing_else() {

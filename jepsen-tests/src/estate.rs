@@ -1,4 +1,4 @@
-//! Runs `node/tests/estate`, which creates and checks every kind of record. Its `state` file has what the clients hold.
+//! Runs `node/tests/estate`, which creates and checks every kind of record. Its `state` file stores the clients' side of those records.
 
 use std::{
     fs,

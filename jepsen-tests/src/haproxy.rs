@@ -21,13 +21,13 @@ pub struct Haproxy {
 }
 
 impl Haproxy {
-    /// Starts it in front of the first three nodes of `cluster` and waits until it lets requests through.
+    /// Starts HAProxy in front of the nodes of `cluster` and waits until it forwards requests.
     #[must_use]
     pub fn start(cluster: &Cluster) -> Self {
         Self::start_without_waiting(cluster).when_ready(cluster)
     }
 
-    /// As [`Haproxy::start`], not reading what passes. The nodes must take the PROXY protocol from it.
+    /// As [`Haproxy::start`], with TLS passthrough. The nodes must accept the PROXY protocol from it.
     #[must_use]
     pub fn start_passthrough(cluster: &Cluster) -> Self {
         Self::spawn(cluster, "haproxy-passthrough.cfg").when_ready(cluster)
@@ -49,7 +49,7 @@ impl Haproxy {
         haproxy
     }
 
-    /// Starts it in front of nodes that need not serve yet.
+    /// Starts HAProxy without waiting for the nodes to serve.
     #[must_use]
     pub fn start_without_waiting(cluster: &Cluster) -> Self {
         Self::spawn(cluster, "haproxy.cfg")
@@ -59,9 +59,10 @@ impl Haproxy {
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let tls = cluster.tls();
         let mut command = Command::new(program("haproxy", "haproxy"));
+
         let template = in_repository("deploy/haproxy").join(configuration);
         let text = std::fs::read_to_string(template).expect("HAProxy's configuration");
-        // It has lines for three nodes; more get one like the third's.
+        // The template lists three nodes. Each further node gets a copy of the third line.
         let third = text
             .lines()
             .rfind(|line| line.contains("STRONGROOM_NODE_3"))
@@ -74,6 +75,7 @@ impl Haproxy {
         let lines: Vec<_> = (3..=cluster.len()).map(like).collect();
         let file = cluster.dir().join(configuration);
         std::fs::write(&file, text.replace(third, &lines.join("\n"))).expect("a file");
+
         command.arg("-db").arg("-f").arg(file);
         command.env("STRONGROOM_LB_BIND", addr.to_string());
         command
@@ -85,17 +87,18 @@ impl Haproxy {
                 cluster.api_socket(number).to_string(),
             );
         }
+
         let process = Process::start("haproxy", &mut command, &cluster.dir().join("haproxy.log"));
         Self { process, addr }
     }
 
-    /// Where clients connect to.
+    /// The address to which clients connect.
     #[must_use]
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// `https://…`
+    /// The base URL for clients.
     #[must_use]
     pub fn url(&self) -> String {
         format!("https://{}", self.addr)
@@ -111,7 +114,7 @@ impl Haproxy {
         }
     }
 
-    /// Whether it still runs.
+    /// Whether the HAProxy process is still running.
     pub fn runs(&mut self) -> bool {
         self.process.ended().is_none()
     }
@@ -121,8 +124,7 @@ impl Haproxy {
 mod tests {
     use super::*;
 
-    /// HAProxy 2.6 passes `tcp-ut` over in a `default-server` line, without a word: requests to a machine that had vanished
-    /// took 13 s instead of 3.
+    /// HAProxy 2.6 silently ignores `tcp-ut` in a `default-server` line. Requests to a vanished machine then take 13 s instead of 3.
     #[test]
     fn every_server_line_says_when_a_machine_has_vanished() {
         for file in ["haproxy.cfg", "haproxy-passthrough.cfg"] {

@@ -1,13 +1,10 @@
-//! What clients saw of a set of registers, as it is kept and handed on.
+//! Histories of client operations on a set of registers, and their file format.
 //!
-//! One operation is a read, a write of a value that nothing else writes, or a delete. Kept as JSON lines in Jepsen's form:
-//! one line for each call (`invoke`) and one for each answer (`ok`, or `info` when the outcome is not known), in the
-//! order of time, so that other checkers can judge the same history.
+//! An operation is a read, a write of a unique value, or a delete. The file has JSON lines in Jepsen's format, so that other checkers can verify the same history: one line for each call (`invoke`) and one for each response (`ok`, or `info` if the outcome is unknown), in time order.
 //!
 //! Invariants
-//! - Absent is a value, -1 in the file: a checker that takes a read of nothing for a read that failed does not see that
-//!   everything is lost.
-//! - An operation that certainly was not carried out, and a read without an answer, are not recorded.
+//! - Absent is a value, written as -1. Otherwise a checker could treat an empty read as a failed read, and miss a total loss of data.
+//! - Operations that were definitely not executed, and reads without a response, are not recorded.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -19,12 +16,12 @@ use serde_json::{Value, json};
 /// Value of a register that has never been written, or was deleted.
 pub const ABSENT: u64 = 0;
 
-/// What was done to a register.
+/// The kind of an operation, with its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Wrote a value that nothing else writes; never [`ABSENT`].
+    /// Wrote a unique value; never [`ABSENT`].
     Write(u64),
-    /// Removed whatever was there.
+    /// Deleted the value.
     Delete,
     /// Read this value.
     Read(u64),
@@ -33,16 +30,15 @@ pub enum Action {
 /// One operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Op {
-    /// Which client. After an operation of unknown outcome a client goes on under another number.
+    /// The client's number. After an operation with an unknown outcome, the client continues under a new number.
     pub process: u64,
-    /// Which register.
+    /// The register's number.
     pub key: usize,
-    /// What was done.
+    /// The read, write or delete.
     pub action: Action,
     /// Nanoseconds from the start of the history to just before the first byte was sent; more than 0.
     pub start: u64,
-    /// Nanoseconds to just after the last byte of the answer was read; `None` for a change without a clear answer: it
-    /// may take effect at any later time, or never.
+    /// Nanoseconds to just after the last byte of the response was read. `None` for a change with an unknown outcome, which may take effect at any later time, or never.
     pub end: Option<u64>,
 }
 
@@ -56,17 +52,17 @@ pub fn by_key(ops: &[Op]) -> BTreeMap<usize, Vec<Op>> {
     registers
 }
 
-/// Writes the history, one event a line, in the order of time.
+/// Writes the history in time order, one event per line.
 ///
 /// # Errors
-/// As the writer.
+/// If the writer fails.
 pub fn write_lines(ops: &[Op], to: &mut impl Write) -> io::Result<()> {
     let mut events: Vec<(u64, bool, &Op)> = Vec::with_capacity(ops.len() * 2);
     for op in ops {
         events.push((op.start, false, op));
         events.push((op.end.unwrap_or(u64::MAX), true, op));
     }
-    // Of a call and an answer at the same moment the call comes first: they overlap.
+    // At equal times, calls sort before responses, so that the operations overlap.
     events.sort_by_key(|(time, answer, _)| (*time, *answer));
     let last = ops
         .iter()
@@ -74,6 +70,7 @@ pub fn write_lines(ops: &[Op], to: &mut impl Write) -> io::Result<()> {
         .chain(ops.iter().map(|op| op.start))
         .max()
         .unwrap_or_default();
+
     for (index, (time, answer, op)) in events.into_iter().enumerate() {
         let (f, value) = match op.action {
             Action::Write(value) => ("write", json!(value)),
@@ -96,10 +93,10 @@ pub fn write_lines(ops: &[Op], to: &mut impl Write) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads what [`write_lines`] has written.
+/// Reads a history that [`write_lines`] wrote.
 ///
 /// # Errors
-/// `InvalidData`, with the line's number, for anything that is no such history.
+/// `InvalidData`, with the line number, if the input is not such a history.
 pub fn read_lines(from: impl BufRead) -> io::Result<Vec<Op>> {
     let mut ops: Vec<Op> = Vec::new();
     let mut under_way: HashMap<u64, usize> = HashMap::new();
@@ -111,6 +108,7 @@ pub fn read_lines(from: impl BufRead) -> io::Result<Vec<Op>> {
                 .ok_or_else(|| malformed(at, &format!("no number {name}")))
         };
         let process = number("process")?;
+
         match line["type"].as_str() {
             Some("invoke") => {
                 let action = match line["f"].as_str() {

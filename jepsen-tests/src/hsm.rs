@@ -1,9 +1,8 @@
-//! Software HSMs: one golden token, one copy of it for every node, as a vendor's replicated HSM would hold it.
+//! Software HSMs: one golden token and a copy of it for every node, like a vendor's replicated HSM.
 //!
 //! Invariants
-//! - No two processes share a token directory: SoftHSM truncates the token at each login, so a `kill -9` at the wrong
-//!   moment, or a second start in it, destroys the token for all (its issue #757).
-//! - A node that was killed gets its copy back from the golden one before it starts again.
+//! - No two processes share a token directory. SoftHSM truncates the token at each login, so a `kill -9` or a second start at that moment destroys the token for all its users (SoftHSM issue #757).
+//! - The token of a killed node is restored from the golden token before the node starts again.
 //! - Within a test, every golden token has its own serial number and key. Different tests may have the same.
 
 use std::{
@@ -69,14 +68,14 @@ impl Token {
         token
     }
 
-    /// Copies the token files in `prepared`, after making them if nobody has.
+    /// Copies the token files in `prepared`, and first creates them if no other process has.
     fn copy_prepared(prepared: &Path, dir: &Path) -> Self {
         if !prepared.exists() {
             let parent = prepared.parent().expect("a parent directory");
             fs::create_dir_all(parent).expect("directory of prepared tokens");
             let scratch = tempfile::tempdir_in(parent).expect("temporary directory");
             let made = Self::make_with_seal_key(scratch.path());
-            // Atomic, and it fails if another process was faster: nobody sees half a token.
+            // The rename is atomic and fails if another process was faster, so no process sees a partial token.
             let moved = fs::rename(made.objects(), prepared);
             assert!(prepared.exists(), "{}: {moved:?}", prepared.display());
         }
@@ -85,7 +84,7 @@ impl Token {
         token
     }
 
-    /// A token that [`Token::make`] or [`Token::copy_to`] has made once, in this run or another.
+    /// Opens a token that [`Token::make`] or [`Token::copy_to`] created, in this run or another.
     #[must_use]
     pub fn existing(dir: &Path) -> Self {
         Self::describe(dir)
@@ -118,7 +117,7 @@ impl Token {
         self.dir.join("tokens-away")
     }
 
-    /// Makes an AES-256 key that cannot leave the token, under `label`.
+    /// Generates a non-extractable AES-256 key under `label`.
     pub fn make_key(&self, label: &str, id: &str) {
         let mut command = Command::new(program("pkcs11-tool", "opensc"));
         command.arg("--module").arg(softhsm_module()).args([
@@ -155,7 +154,7 @@ impl Token {
         self.run(&mut command);
     }
 
-    /// What `pkcs11-tool` says about the token and its flags; without the token's label while the HSM is away.
+    /// The output of `pkcs11-tool` about the token and its flags. It lacks the token's label while the HSM is unavailable.
     #[must_use]
     pub fn describe_slots(&self) -> String {
         let mut command = Command::new(program("pkcs11-tool", "opensc"));
@@ -208,7 +207,7 @@ impl Token {
         copy
     }
 
-    /// Makes this token what `golden` is.
+    /// Replaces the contents of this token with those of `golden`.
     pub fn restore_from(&self, golden: &Self) {
         for old in [self.objects(), self.away()] {
             if old.exists() {
@@ -242,14 +241,14 @@ impl Token {
         has_empty_file(&self.objects())
     }
 
-    /// The HSM is gone: its directory moves away.
+    /// Makes the HSM unavailable by renaming its directory.
     pub fn take_away(&self) {
         if self.objects().exists() {
             fs::rename(self.objects(), self.away()).expect("moving a token away");
         }
     }
 
-    /// The HSM is back.
+    /// Undoes [`Token::take_away`].
     pub fn give_back(&self) {
         if self.away().exists() {
             fs::rename(self.away(), self.objects()).expect("moving a token back");
@@ -308,7 +307,7 @@ mod tests {
         let slots = |prepared: &str, copy: &str| {
             let token = Token::copy_prepared(&dir.path().join(prepared), &dir.path().join(copy));
             assert_eq!(token.count_keys(KEY_LABEL), 1);
-            // With the serial number.
+            // The description includes the serial number.
             token.describe_slots()
         };
         let (first, second) = std::thread::scope(|scope| {

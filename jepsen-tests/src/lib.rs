@@ -1,15 +1,13 @@
-//! Runs real `strongroom` processes on loopback, each with a software HSM of its own, and looks at them from outside.
+//! A black-box test harness that runs real `strongroom` processes, each with its own software HSM.
 //!
-//! In: the path of a `strongroom` binary. Out: clusters that a test starts, breaks and asks; histories of what clients
-//! saw, and a verdict on them.
+//! In: the path of a `strongroom` binary. Out: clusters that a test starts, breaks and queries; histories of client operations, and a verdict on them.
 //!
 //! Invariants
-//! - Nothing here links to the server: all that a test can see is what a client, an operator or a thief can see.
-//! - Servers listen on 127.0.0.1, or in network namespaces of their own, and end with the [`Cluster`] that started them, also when a test panics.
-//! - One cluster for each core at a time (at least two), whatever runs the tests: more would cause false alarms.
+//! - Nothing here links to the server: a test sees only what a client, an operator or a thief can see.
+//! - Servers listen on 127.0.0.1 or in their own network namespaces. They exit with the [`Cluster`] that started them, even if a test panics.
+//! - At most one cluster per core runs at a time (but at least two may), with any test runner. More would cause spurious failures.
 //!
-//! The harness panics at the first surprise of its own (no SoftHSM, no free port): a test that cannot be set up has
-//! failed, and must not look as if it had passed.
+//! The harness panics at its first setup error, such as a missing SoftHSM or no free port. A test that cannot be set up has failed, and must not appear to pass.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,15 +1,15 @@
-//! What a node may say about itself: nothing at WARN or ERROR that a test did not expect, and never a panic.
+//! Checks a node's log for panics, and for WARN or ERROR lines that the test did not expect.
 
 use std::{fs, path::Path};
 
-/// What nodes log that start together and join one another: each may be asked before it is ready.
+/// Messages expected while nodes start together and join, because a node may be contacted before it is ready.
 pub const STARTING: &[&str] = &[
     "joining:",
     "no connection to a member",
     "a membership change failed",
 ];
 
-/// What a node logs, besides, when other nodes stop and start.
+/// Messages expected while other nodes stop and start.
 pub const NODES_AWAY: &[&str] = &[
     "joining:",
     "no connection to a member",
@@ -18,13 +18,13 @@ pub const NODES_AWAY: &[&str] = &[
     "was elected leader instead of",
 ];
 
-/// What a node logs while its HSM is away or does not fit.
+/// Messages expected while a node's HSM is unavailable or does not match.
 pub const HSM_AWAY: &[&str] = &["HSM"];
 
-/// What any node may log on a machine whose disk hangs for a second.
+/// A message that is always allowed, because any node may log it if the machine's disk stalls for a second.
 const SLOW_DISK: &str = "this node is unfit to lead";
 
-/// Lines of `log` at WARN or ERROR that hold none of `allowed`, and every line about a panic.
+/// The WARN and ERROR lines of `log` that contain none of `allowed`, and every line about a panic.
 #[must_use]
 pub fn surprises(log: &Path, allowed: &[&str]) -> Vec<String> {
     let text = String::from_utf8_lossy(&fs::read(log).unwrap_or_default()).into_owned();
@@ -57,7 +57,7 @@ fn is_surprise(line: &str, allowed: &[&str]) -> bool {
     bad && !line.contains(SLOW_DISK) && !allowed.iter().any(|ok| line.contains(ok))
 }
 
-/// The last lines of `log`, for a person.
+/// The last lines of `log`, for failure messages.
 #[must_use]
 pub fn tail(log: &Path, lines: usize) -> String {
     let text = String::from_utf8_lossy(&fs::read(log).unwrap_or_default()).into_owned();

@@ -1,4 +1,4 @@
-//! What clusters share on one machine: the right to run, ports, and the programs around the server.
+//! Resources that the clusters on one machine share: run slots, ports and external programs.
 
 use std::{
     fs::File,
@@ -15,12 +15,11 @@ use std::{
 
 use rustix::fs::{FlockOperation, flock};
 
-/// Clusters that run at the same time: one for each core, and at least two, since they wait more than they work.
-/// `.config/nextest.toml` names the tests that run alone.
+/// The maximum number of concurrent clusters: one per core, and at least two, since they mostly wait. `.config/nextest.toml` names the tests that run alone.
 static AT_ONCE: LazyLock<usize> =
     LazyLock::new(|| thread::available_parallelism().map_or(2, |cores| cores.get().max(2)));
 
-/// Held while a cluster runs; the kernel releases it with the process.
+/// A run slot, held as a file lock while a cluster runs. The kernel releases it when the process exits.
 #[derive(Debug)]
 pub struct Turn {
     _file: File,
@@ -44,7 +43,7 @@ impl Turn {
     }
 }
 
-/// Whether no test had `what`; if so, it is this process's until that ends. The kernel keeps the names, as those of abstract sockets.
+/// Reserves the name `what` until this process exits. Returns `false` if it is already reserved. The reservation is an abstract socket, which the kernel releases.
 pub(crate) fn claim(what: &str) -> bool {
     static CLAIMS: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
     let name = SocketAddr::from_abstract_name(format!("strongroom-test-{what}"));
@@ -54,11 +53,10 @@ pub(crate) fn claim(what: &str) -> bool {
         .is_ok()
 }
 
-/// Ports below the range from which the kernel takes ports of outgoing connections, so that a node that is down does
-/// not lose its port to one of them.
+/// Ports below the kernel's ephemeral range, so that a stopped node does not lose its port to an outgoing connection.
 const PORTS: std::ops::Range<u16> = 20_000..32_000;
 
-/// A port on 127.0.0.1 that nobody listens on, and that no running test has been given.
+/// Reserves a port on 127.0.0.1 that has no listener and that no running test has reserved.
 #[must_use]
 pub fn free_port() -> u16 {
     for _ in 0..1000 {
@@ -70,16 +68,16 @@ pub fn free_port() -> u16 {
     panic!("no free port between {} and {}", PORTS.start, PORTS.end);
 }
 
-/// Whether `port` was free as [`free_port`] means it; then no other test gets it.
+/// Reserves `port` against other tests. Returns whether it was free, as defined by [`free_port`].
 #[must_use]
 pub fn claim_port(port: u16) -> bool {
     claim(&format!("port-{port}")) && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
 }
 
-/// Asks again and again until `probe` gives something.
+/// Polls `probe` until it returns a value.
 ///
 /// # Panics
-/// After `limit`, saying `what` was waited for.
+/// After `limit`. The message includes `what`.
 pub fn wait_for<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + limit;
     loop {
@@ -94,7 +92,7 @@ pub fn wait_for<T>(what: &str, limit: Duration, mut probe: impl FnMut() -> Optio
     }
 }
 
-/// The server: what `$STRONGROOM_TEST_BIN` names (a release build, say), or else `built`.
+/// The server binary: `$STRONGROOM_TEST_BIN` if set (for example, to a release build), or else `built`.
 #[must_use]
 pub fn server(built: &Path) -> PathBuf {
     match std::env::var_os("STRONGROOM_TEST_BIN") {
@@ -103,10 +101,10 @@ pub fn server(built: &Path) -> PathBuf {
     }
 }
 
-/// A file of the repository, by its path from the top.
+/// Resolves `path` relative to the repository root.
 #[must_use]
 pub fn in_repository(path: &str) -> PathBuf {
-    // Cargo's, if it started this: one build may serve several checkouts.
+    // Prefer the value that Cargo sets at run time, because one build may serve several checkouts.
     let here = std::env::var_os("CARGO_MANIFEST_DIR")
         .map_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")), PathBuf::from);
     let top = here.ancestors().find(|dir| dir.join("Cargo.lock").exists());
@@ -160,7 +158,7 @@ fn beside_python(name: &str, variable: &str) -> PathBuf {
     )
 }
 
-/// A program of the system.
+/// Finds a system program, or panics with the name of the `package` to install.
 #[must_use]
 pub fn program(name: &str, package: &str) -> PathBuf {
     let mut places = in_path(name);

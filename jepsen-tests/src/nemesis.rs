@@ -1,4 +1,4 @@
-//! Kills and restarts for tests that say themselves what happens when. Random faults of all kinds are in [`crate::suite`].
+//! Kills and restarts for tests that schedule their own faults. Random faults of all kinds are in [`crate::suite`].
 
 use std::{thread, time::Duration};
 
@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::cluster::Cluster;
 
-/// What is done to the cluster.
+/// A fault to inject into the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// SIGKILL of one node, and a restart.
@@ -17,7 +17,7 @@ pub enum Fault {
     KillAll,
 }
 
-/// Carries out faults.
+/// Injects faults.
 pub struct Nemesis {
     random: StdRng,
 }
@@ -31,7 +31,7 @@ impl Nemesis {
         }
     }
 
-    /// Carries out `fault` and waits until every node serves again.
+    /// Injects `fault` and waits until every node serves again.
     pub fn inflict(&mut self, cluster: &mut Cluster, fault: Fault) {
         let nodes = match fault {
             Fault::Kill(node) => vec![node],
@@ -49,7 +49,7 @@ impl Nemesis {
         cluster.wait_all();
     }
 
-    /// Lets time pass, milliseconds.
+    /// Sleeps for a random number of milliseconds in `range`.
     pub fn rest(&mut self, range: std::ops::Range<u64>) {
         thread::sleep(Duration::from_millis(self.random.random_range(range)));
     }

@@ -1,14 +1,12 @@
-//! Machines and a network between them, in this machine's kernel: one network namespace for each node, joined by a
-//! bridge, and packet filters that cut it.
+//! A simulated network: one network namespace per node, joined by a bridge, with packet filters that partition it.
 //!
-//! In: the number of nodes. Out: addresses to listen on, and partitions that come and go.
+//! In: the number of nodes. Out: addresses to listen on, and partitions that can be applied and healed.
 //!
-//! Needs root, and Debian's packages iproute2, nftables and util-linux. Clients live outside the namespaces, on the
-//! bridge, and reach every node whatever is cut between the nodes.
+//! Needs root, and Debian's packages iproute2, nftables and util-linux. Clients run outside the namespaces, on the bridge, and reach every node during any partition.
 //!
 //! Invariants
-//! - Everything has a name that begins with [`PREFIX`] and holds the pid of its maker; nothing else is ever removed.
-//! - Everything goes when the [`Network`] is dropped; what a killed run has left behind goes when the next one starts.
+//! - Every resource's name begins with [`PREFIX`] and contains the PID of its creator. Nothing else is ever removed.
+//! - Dropping the [`Network`] removes its resources. The next run removes those that a killed run left behind.
 
 use std::{
     collections::BTreeSet,
@@ -19,22 +17,22 @@ use std::{
 
 use crate::machine::program;
 
-/// What every namespace, interface and bridge of ours is named with.
+/// The prefix of the name of every namespace, interface and bridge that the harness creates.
 pub const PREFIX: &str = "srj";
 /// The filter's table, one in each namespace.
 const TABLE: &str = "strongroom_jepsen";
 
-/// Which node hears which others.
+/// The directed links between nodes that are cut.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Partition {
-    /// For people.
+    /// A description for reports.
     pub name: String,
-    /// Pairs (from, to): what `from` sends does not reach `to`.
+    /// Pairs `(from, to)` for which packets from `from` do not reach `to`.
     pub cut: BTreeSet<(usize, usize)>,
 }
 
 impl Partition {
-    /// Nobody in `one` and nobody outside hear each other.
+    /// Separates the nodes in `one` from all others, in both directions.
     #[must_use]
     pub fn split(name: &str, one: &[usize], nodes: usize) -> Self {
         Self::of(name, nodes, |from, to| {
@@ -42,7 +40,7 @@ impl Partition {
         })
     }
 
-    /// Two halves that do not hear each other, and `bridge`, which hears all.
+    /// Separates two halves from each other, while `bridge` stays connected to all nodes.
     #[must_use]
     pub fn bridge(bridge: usize, nodes: usize) -> Self {
         let others: Vec<usize> = (1..=nodes).filter(|node| *node != bridge).collect();
@@ -54,7 +52,7 @@ impl Partition {
         )
     }
 
-    /// Every node hears its neighbours on a ring only: for each another majority, of five nodes or more.
+    /// Connects each node only to its neighbors on a ring. With five or more nodes, each sees a different majority.
     #[must_use]
     pub fn ring(nodes: usize) -> Self {
         Self::of("a ring", nodes, |from, to| {
@@ -63,7 +61,7 @@ impl Partition {
         })
     }
 
-    /// `node` hears nobody, and is heard.
+    /// `node` can send but not receive.
     #[must_use]
     pub fn deaf(node: usize, nodes: usize) -> Self {
         Self::of(&format!("node {node} hears nobody"), nodes, |_, to| {
@@ -71,7 +69,7 @@ impl Partition {
         })
     }
 
-    /// `node` is heard by nobody, and hears.
+    /// `node` can receive but not send.
     #[must_use]
     pub fn mute(node: usize, nodes: usize) -> Self {
         Self::of(&format!("nobody hears node {node}"), nodes, |from, _| {
@@ -90,7 +88,7 @@ impl Partition {
         }
     }
 
-    /// Whether a majority of `nodes` still hears, and is heard by, one of its own: whether somebody can lead.
+    /// Whether some node is still connected to a majority of `nodes` in both directions, so that it can lead.
     #[must_use]
     pub fn leaves_quorum(&self, nodes: usize) -> bool {
         (1..=nodes).any(|leader| {
@@ -112,16 +110,16 @@ pub struct Network {
 }
 
 impl Network {
-    /// Whether this user can make networks at all.
+    /// Whether this user may create network namespaces.
     #[must_use]
     pub fn is_possible() -> bool {
         rustix::process::geteuid().is_root()
     }
 
-    /// Namespaces for `nodes` nodes, all of which hear each other.
+    /// Creates namespaces for `nodes` fully connected nodes.
     ///
     /// # Panics
-    /// If this machine or user cannot have that, with what is missing.
+    /// If this machine or user cannot do that. The message says what is missing.
     #[must_use]
     pub fn up(nodes: usize) -> Self {
         assert!(
@@ -129,6 +127,7 @@ impl Network {
             "partitions need network namespaces, and those need root: run this as root, or in a container that may \
              make them"
         );
+
         sweep();
         let pid = std::process::id();
         let network = Self {
@@ -138,6 +137,7 @@ impl Network {
                 .expect("a free subnet"),
             nodes,
         };
+
         let bridge = network.bridge();
         ip(&["link", "add", &bridge, "type", "bridge"]);
         let own = format!("{}/24", network.address(254));
@@ -150,8 +150,10 @@ impl Network {
     }
 
     fn add(&self, node: usize) {
-        let (space, bridge) = (self.space(node), self.bridge());
-        let (outside, inside) = (self.outside(node), "eth0");
+        let space = self.space(node);
+        let bridge = self.bridge();
+        let outside = self.outside(node);
+        let inside = "eth0";
         ip(&["netns", "add", &space]);
         ip(&[
             "link", "add", &outside, "type", "veth", "peer", "name", inside, "netns", &space,
@@ -161,6 +163,7 @@ impl Network {
         let address = format!("{}/24", self.address(node));
         ip(&["-n", &space, "addr", "add", &address, "dev", inside]);
         ip(&["-n", &space, "link", "set", inside, "up"]);
+
         let rules = format!(
             "add table inet {TABLE}\n\
              add set inet {TABLE} deaf {{ type ipv4_addr; }}\n\
@@ -174,11 +177,11 @@ impl Network {
         self.nft(node, &rules);
     }
 
-    /// Cuts what `partition` says, in place of whatever was cut before.
+    /// Applies `partition`, replacing any earlier one.
     pub fn cut(&self, partition: &Partition) {
         for node in 1..=self.nodes {
             let mut rules = format!("flush set inet {TABLE} deaf\nflush set inet {TABLE} mute\n");
-            // At the receiver too, so that nothing which is on its way still arrives.
+            // Filter at the receiver too, so that packets in flight are also dropped.
             for (set, others) in [
                 (
                     "deaf",
@@ -213,7 +216,7 @@ impl Network {
             .collect()
     }
 
-    /// Everybody hears everybody again.
+    /// Removes the partition.
     pub fn heal(&self) {
         self.cut(&Partition {
             name: String::new(),
@@ -221,18 +224,19 @@ impl Network {
         });
     }
 
-    /// Takes the cable out of a node: what it sends and what others send to it is lost, clients' packets too, and nobody is told.
+    /// Simulates an unplugged cable: all packets to and from the node are silently dropped, including those of clients.
     pub fn unplug(&self, node: usize) {
         ip(&["link", "set", &self.outside(node), "nomaster"]);
     }
 
-    /// Puts it back.
+    /// Undoes [`Network::unplug`].
     pub fn plug_in(&self, node: usize) {
-        let (outside, bridge) = (self.outside(node), self.bridge());
+        let outside = self.outside(node);
+        let bridge = self.bridge();
         ip(&["link", "set", &outside, "master", &bridge]);
     }
 
-    /// Packets dropped since the last cut: none means that nothing was cut.
+    /// The number of packets dropped since the last cut. Zero means that the partition had no effect.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         let packets = |node| {
@@ -254,20 +258,19 @@ impl Network {
         self.nodes
     }
 
-    /// Where a node listens.
+    /// The address on which a node listens.
     #[must_use]
     pub fn address(&self, node: usize) -> Ipv4Addr {
         Ipv4Addr::new(10, 213, self.subnet, u8::try_from(node).unwrap_or(255))
     }
 
-    /// Makes a `command` of [`Network::enter`] run `program` in a node's namespace. The process keeps this mount namespace: one of its own would hold on to
-    /// file systems that are taken away outside.
+    /// Makes a `command` for [`Network::enter`] run `program` in a node's network namespace. The process stays in the current mount namespace, because its own would keep file systems alive after they are unmounted here.
     pub fn prefix(&self, node: usize, command: &mut Command, program: &Path) {
         command.arg(format!("--net=/run/netns/{}", self.space(node)));
         command.arg("--").arg(program);
     }
 
-    /// The program that [`Network::prefix`] is for.
+    /// The path of `nsenter`, whose arguments [`Network::prefix`] adds.
     #[must_use]
     pub fn enter() -> PathBuf {
         program("nsenter", "util-linux")
@@ -299,7 +302,7 @@ impl Drop for Network {
     }
 }
 
-/// Removes what runs that were killed have left behind.
+/// Removes the namespaces and interfaces that killed runs left behind.
 fn sweep() {
     for name in names() {
         let pid: String = name
@@ -313,7 +316,7 @@ fn sweep() {
     }
 }
 
-/// Namespaces and bridges of ours and of other runs.
+/// The names of the namespaces and interfaces of this and other runs.
 fn names() -> Vec<String> {
     let spaces = std::fs::read_dir("/run/netns").into_iter();
     let links = std::fs::read_dir("/sys/class/net").into_iter();
@@ -352,7 +355,7 @@ fn ip(arguments: &[&str]) {
     feed(&mut command, "");
 }
 
-/// Runs a command with `input`; gives what it printed.
+/// Runs a command with `input` and returns its standard output.
 fn feed(command: &mut Command, input: &str) -> String {
     use std::io::Write as _;
     let mut child = command
@@ -362,7 +365,7 @@ fn feed(command: &mut Command, input: &str) -> String {
         .spawn()
         .unwrap_or_else(|error| panic!("starting {command:?}: {error}"));
     if let Some(mut stdin) = child.stdin.take() {
-        // A command that ends early says why on its standard error.
+        // If the command exits early, its standard error has the reason.
         let _ = stdin.write_all(input.as_bytes());
     }
     let output = child.wait_with_output().expect("output of a command");

@@ -14,7 +14,7 @@ use crate::{
     process::Process,
 };
 
-/// What a host's `nginx.conf` has around the sample. Without a master process, nothing outlives the one process that is killed.
+/// The main `nginx.conf`, which includes the sample. It has no master process, so no worker outlives the killed process.
 const MAIN: &str = "
 daemon off;
 master_process off;
@@ -38,11 +38,12 @@ pub struct Nginx {
 }
 
 impl Nginx {
-    /// Starts it in front of the first three nodes of an initialized `cluster`, and waits until it lets requests through.
+    /// Starts nginx in front of the first three nodes of an initialized `cluster`, and waits until it forwards requests.
     #[must_use]
     pub fn start(cluster: &Cluster) -> Self {
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
         let tls = cluster.tls();
+
         let sample = in_repository("deploy/nginx/strongroom.conf");
         let mut text = fs::read_to_string(sample).expect("nginx's configuration");
         for (placeholder, value) in [
@@ -64,6 +65,7 @@ impl Nginx {
             assert!(text.contains(placeholder), "the sample lacks {placeholder}");
             text = text.replace(placeholder, &value);
         }
+
         let dir = cluster.dir().join("nginx");
         fs::create_dir_all(&dir).expect("a directory");
         fs::write(dir.join("strongroom.conf"), text).expect("a file");
@@ -73,6 +75,7 @@ impl Nginx {
             .args(["-e", "stderr", "-c", "nginx.conf", "-p"])
             .arg(&dir);
         let process = Process::start("nginx", &mut command, &cluster.dir().join("nginx.log"));
+
         let token = cluster.root_token().expect("an initialized cluster");
         let client = Client::new(addr, tls.client.clone()).with_token(token);
         wait_for("nginx to reach a node", Duration::from_secs(30), || {

@@ -1,7 +1,6 @@
-//! Requests by the clock, whatever became of the former ones: what users of a service see while it fails over.
+//! An open-loop load that sends requests on a fixed schedule, to measure what users see during failover.
 //!
-//! Every request has a moment at which it is due, and its time is counted from then: a client that waits for an answer
-//! and is late for the next request has made that one slow too.
+//! Each request has a due time, from which its latency is measured. A slow response that delays the client's next request therefore counts against that request too.
 
 use std::{
     net::SocketAddr,
@@ -25,19 +24,19 @@ use crate::{
 pub struct Request {
     /// The node or load balancer it was sent to.
     pub to: SocketAddr,
-    /// Whether it changed something.
+    /// Whether the request was a write.
     pub write: bool,
     /// When it should have been sent.
     pub due: Instant,
     /// When it was sent.
     pub sent: Instant,
-    /// When its answer was there, or the attempt was given up.
+    /// When the response arrived or the attempt failed.
     pub ended: Instant,
-    /// What came instead of the answer that is wanted.
+    /// The error or unexpected response, if the request failed.
     pub failed: Option<String>,
 }
 
-/// Clients at work.
+/// A running set of clients.
 pub struct OpenLoop {
     stop: Arc<AtomicBool>,
     /// Requests that each client has finished.
@@ -46,7 +45,7 @@ pub struct OpenLoop {
 }
 
 impl OpenLoop {
-    /// Each of `clients` sends a request every `interval` to registers below `mount`, writes and reads in turn.
+    /// Starts the load. Each of `clients` sends one request per `interval` to its register below `mount`, alternating writes and reads.
     #[must_use]
     pub fn start(clients: Vec<Client>, mount: &str, interval: Duration) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
@@ -58,7 +57,8 @@ impl OpenLoop {
             .zip(finished.iter().cloned())
             .zip(0..)
             .map(|((client, finished), number)| {
-                let (stop, mount) = (Arc::clone(&stop), mount.to_owned());
+                let stop = Arc::clone(&stop);
+                let mount = mount.to_owned();
                 // Spread evenly over the interval.
                 let first = begin + interval * number / count;
                 thread::spawn(move || {
@@ -85,10 +85,10 @@ impl OpenLoop {
         });
     }
 
-    /// Ends the clients: every request, in the order in which they were due.
+    /// Stops the clients and returns all requests, ordered by due time.
     ///
     /// # Panics
-    /// If one of them has.
+    /// If a client has panicked.
     #[must_use]
     pub fn stop(self) -> Vec<Request> {
         self.stop.store(true, Ordering::Relaxed);
@@ -115,12 +115,14 @@ fn work(
     let mut requests = Vec::new();
     let mut due = first;
     let path = format!("/v1/{mount}/client-{number}");
+
     for round in 0u64.. {
         let wait = due.saturating_duration_since(Instant::now());
         thread::sleep(wait);
         if stop.load(Ordering::Relaxed) {
             break;
         }
+
         let write = round.is_multiple_of(2);
         let sent = Instant::now();
         let answer = if write {
@@ -136,6 +138,7 @@ fn work(
         if answer.is_err() {
             session = Session::new(client.clone());
         }
+
         requests.push(Request {
             to: client.addr(),
             write,
@@ -150,7 +153,7 @@ fn work(
     requests
 }
 
-/// From `event` to the end of the first write that was sent after it and acknowledged.
+/// The time from `event` to the first acknowledgment of a write that was sent after it.
 #[must_use]
 pub fn gap(requests: &[Request], event: Instant) -> Option<Duration> {
     let after =

@@ -1,4 +1,4 @@
-//! One server process: started with its output in a file, ended by its pid.
+//! A child process that logs to a file and is signaled by its PID.
 
 use std::{
     fs::File,
@@ -19,9 +19,9 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts `command`, appending what it prints to `log`.
+    /// Starts `command` and appends its output to `log`.
     ///
-    /// It stays in this process's group, so that whoever ends the tests as a group ends it too.
+    /// The child stays in this process group, so killing the tests' group kills it too.
     #[must_use]
     pub fn start(name: &str, command: &mut Command, log: &PathBuf) -> Self {
         let file = File::options()
@@ -42,33 +42,33 @@ impl Process {
         }
     }
 
-    /// How it ended; `None` while it runs.
+    /// The exit status, or `None` while the process runs.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("waiting for a child of ours")
     }
 
-    /// Its pid.
+    /// The process ID.
     #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Sends `signal`; nothing happens if it has ended.
+    /// Sends `signal`. Has no effect if the process has exited.
     pub fn signal(&self, signal: Signal) {
         let pid = i32::try_from(self.child.id())
             .ok()
             .and_then(Pid::from_raw)
             .expect("a pid");
-        // It may have ended since; it is not reaped yet, so the pid cannot be somebody else's.
+        // The process may have exited, but it is not reaped yet, so its PID cannot have been reused.
         let _ = kill_process(pid, signal);
     }
 
-    /// SIGKILL, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(mut self) {
         self.end();
     }
 
-    /// SIGTERM, and waits until it has ended by itself.
+    /// Sends SIGTERM and waits up to `limit` for the process to exit.
     pub fn terminate(mut self, limit: Duration) -> ExitStatus {
         self.signal(Signal::TERM);
         let what = format!("{} to stop on SIGTERM", self.name);
@@ -76,7 +76,7 @@ impl Process {
     }
 
     fn end(&mut self) {
-        // Already gone is what we want.
+        // Errors are ignored, because the process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

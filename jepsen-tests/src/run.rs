@@ -1,4 +1,4 @@
-//! What every run of faults has in common: its arguments, its history on disk, its exit code.
+//! What all fault runs share: argument parsing, history files and exit codes.
 
 use std::{
     fs::{self, File},
@@ -15,10 +15,10 @@ use crate::{
     workload::Finished,
 };
 
-/// Exit code of a run that could not be set up, or in which the harness failed: it says nothing about the server.
+/// The exit code for a setup or harness failure, which says nothing about the server.
 pub const HARNESS_FAILED: u8 = 3;
 
-/// Carries out `run`; a panic in it, which has been printed, is [`HARNESS_FAILED`].
+/// Executes `run`. If it panics, the message is printed and the result is [`HARNESS_FAILED`].
 pub fn guarded(run: impl FnOnce() -> ExitCode + UnwindSafe) -> ExitCode {
     panic::catch_unwind(run).unwrap_or(ExitCode::from(HARNESS_FAILED))
 }
@@ -26,7 +26,7 @@ pub fn guarded(run: impl FnOnce() -> ExitCode + UnwindSafe) -> ExitCode {
 /// The number after `--NAME` on the command line.
 ///
 /// # Panics
-/// If what stands there is none.
+/// If the value is not a number.
 #[must_use]
 pub fn number(name: &str) -> Option<u64> {
     let text = option(name)?;
@@ -36,7 +36,7 @@ pub fn number(name: &str) -> Option<u64> {
     )
 }
 
-/// What stands after `--NAME` on the command line.
+/// The argument after `--NAME` on the command line.
 #[must_use]
 pub fn option(name: &str) -> Option<String> {
     let mut arguments = std::env::args().skip(1);
@@ -52,23 +52,22 @@ pub fn flag(name: &str) -> bool {
         .any(|argument| argument.strip_prefix("--") == Some(name))
 }
 
-/// The server: `strongroom` beside this program, or what `$STRONGROOM_TEST_BIN` names.
+/// The server binary: `$STRONGROOM_TEST_BIN` if set, or else `strongroom` beside this program.
 ///
 /// # Panics
-/// If this program does not know where it is.
+/// If this program's path cannot be determined.
 #[must_use]
 pub fn server() -> PathBuf {
     let own = std::env::current_exe().expect("path of this program");
     machine::server(&own.with_file_name("strongroom"))
 }
 
-/// Keeps the history, judges it, and says so.
+/// Saves and checks the history, and prints the verdict.
 ///
-/// The history is kept in `$STRONGROOM_TEST_HISTORIES`, or in `strongroom-histories` in the directory for temporary
-/// files.
+/// The history is saved in `$STRONGROOM_TEST_HISTORIES`, or in `strongroom-histories` in the temporary directory.
 ///
 /// # Panics
-/// If a node has panicked, or the history cannot be kept.
+/// If a node has panicked, or the history cannot be saved.
 #[must_use]
 pub fn conclude(
     name: &str,
@@ -78,6 +77,7 @@ pub fn conclude(
     gates: Gates,
 ) -> Verdict {
     cluster.assert_no_panics();
+
     let history = &finished.history;
     let file = keep(name, &history.ops);
     println!(
@@ -87,6 +87,7 @@ pub fn conclude(
         history.longest_gap(),
         file.display()
     );
+
     let verdict = verdict::of_run(&history.ops, history.counts, windows, gates);
     verdict.print();
     if verdict != Verdict::Valid {

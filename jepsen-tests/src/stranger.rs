@@ -1,4 +1,4 @@
-//! Somebody at a port who does not belong there.
+//! Unauthenticated clients for testing a node's listeners: idle connections and TLS handshakes that must be rejected.
 
 use std::{
     collections::VecDeque,
@@ -22,17 +22,17 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem:
 
 use crate::tls::Tls;
 
-/// How long a server that minds has to say so.
+/// How long to wait for the server to accept a connection or reject a handshake.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Connects to a port all the time and never says anything, until it is dropped.
+/// Keeps opening idle connections to a port until it is dropped.
 pub struct Flood {
     stop: Arc<AtomicBool>,
     connections: Arc<AtomicUsize>,
 }
 
 impl Flood {
-    /// A new connection every `interval`; the last few hundred stay open.
+    /// Opens a new connection every `interval`. The most recent 400 stay open.
     #[must_use]
     pub fn of(addr: SocketAddr, interval: Duration) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
@@ -68,21 +68,21 @@ impl Drop for Flood {
     }
 }
 
-/// How to knock.
+/// The parameters of a TLS handshake attempt.
 pub struct Knock<'a> {
-    /// Offers TLS 1.2 only, and not 1.3 only.
+    /// Whether to offer only TLS 1.2. Otherwise only TLS 1.3 is offered.
     pub tls12: bool,
-    /// Protocol asked for, if any.
+    /// The ALPN protocol to request, if any.
     pub alpn: Option<&'a str>,
-    /// Shows this certificate, of a CA that the cluster port does not know.
+    /// The client certificate to present, from a CA that the cluster port does not trust.
     pub certificate: Option<&'a Tls>,
 }
 
 impl Knock<'_> {
-    /// Does a TLS handshake with whoever listens, trusting anybody, and waits for a word.
+    /// Performs a TLS handshake without verifying the server's certificate, and waits for a byte.
     ///
     /// # Errors
-    /// What the other side said when it refused. A connection that stays open in silence is `Ok`.
+    /// The error with which the server rejected the connection. A connection that stays open and idle is `Ok`.
     pub fn at(&self, addr: SocketAddr) -> Result<(), String> {
         let tcp = TcpStream::connect_timeout(&addr, PATIENCE).map_err(|e| e.to_string())?;
         tcp.set_read_timeout(Some(PATIENCE))
@@ -107,6 +107,7 @@ impl Knock<'_> {
             .expect("versions of the provider")
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(TrustsAnybody(provider)));
+
         let mut config = match self.certificate {
             None => builder.with_no_client_auth(),
             Some(tls) => {
@@ -117,6 +118,7 @@ impl Knock<'_> {
                     .expect("our certificate")
             }
         };
+
         config.alpn_protocols = self
             .alpn
             .iter()
@@ -126,7 +128,7 @@ impl Knock<'_> {
     }
 }
 
-/// Only for looking at what the other side refuses.
+/// Accepts any server certificate. Used only to observe what the server rejects.
 #[derive(Debug)]
 struct TrustsAnybody(Arc<CryptoProvider>);
 

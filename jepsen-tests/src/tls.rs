@@ -1,4 +1,4 @@
-//! Certificates of a test cluster: a CA of its own, one server certificate for every listener on this machine.
+//! The certificates of a test cluster: its own CA, and one server certificate that all listeners on this machine share.
 
 use std::{
     fs,
@@ -13,23 +13,23 @@ use rcgen::{
 };
 use rustls::{ClientConfig, RootCertStore};
 
-/// Files of the certificates, and what a client needs to trust them.
+/// The certificate files, and a client configuration that trusts them.
 #[derive(Clone, Debug)]
 pub struct Tls {
     /// Certificate of the CA, PEM.
     pub ca_file: PathBuf,
     /// Server certificate for 127.0.0.1 and localhost, PEM.
     pub cert_file: PathBuf,
-    /// Its key, PKCS#8 PEM.
+    /// The server's private key, PKCS#8 PEM.
     pub key_file: PathBuf,
-    /// Certificate and key in one file, as HAProxy wants them.
+    /// Certificate and key in one file, as HAProxy requires.
     pub both_file: PathBuf,
-    /// Trusts the CA only.
+    /// A client configuration that trusts only the CA.
     pub client: Arc<ClientConfig>,
 }
 
 impl Tls {
-    /// Makes a CA and a server certificate in `dir`, for this machine and for `addresses`.
+    /// Generates a CA and a server certificate in `dir`, for this machine and for `addresses`.
     #[must_use]
     pub fn make(dir: &Path, addresses: &[IpAddr]) -> Self {
         let ca_key = KeyPair::generate().expect("key of the CA");

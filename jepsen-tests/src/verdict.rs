@@ -1,11 +1,10 @@
-//! What a run has shown: two checkers that must agree, and gates that a run which did too little does not pass.
+//! Computes the verdict of a run from two checkers that must agree, and gates that reject a run with too little activity.
 //!
-//! In: a history, and what was done to the cluster. Out: [`Verdict`], and the exit code that stands for it.
+//! In: a history, and the faults that were injected. Out: a [`Verdict`] and its exit code.
 //!
 //! Invariants
-//! - `Valid` only when both checkers say so of every register, and enough was done for that to mean something. Every
-//!   checker takes an empty history for valid.
-//! - `Violation` whatever the gates say: a proof is a proof, however short the run.
+//! - `Valid` requires that both checkers accept every register, and that the run passes the gates, because any checker accepts an empty history.
+//! - `Violation` is reported regardless of the gates, because a short run can still prove one.
 
 use std::process::ExitCode;
 
@@ -16,48 +15,48 @@ use crate::{
     zones,
 };
 
-/// Violations that are printed in full.
+/// The number of violations that are printed in full.
 const SHOWN: usize = 3;
 
-/// What a run has shown.
+/// The result of checking a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Every register behaved.
+    /// Every register is linearizable.
     Valid,
-    /// A register did not, with what proves it.
+    /// A register is not linearizable. Contains the proofs.
     Violation(Vec<String>),
-    /// The run proves nothing, and why.
+    /// The run is inconclusive. Contains the reasons.
     Unknown(Vec<String>),
 }
 
-/// A time in which something was broken.
+/// A period during which a fault was active.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Window {
-    /// What was done.
+    /// A description of the fault.
     pub what: String,
     /// Nanoseconds from the start of the history.
     pub start: u64,
-    /// Same clock.
+    /// The end of the period, on the same clock as `start`.
     pub end: u64,
-    /// Whether a majority of nodes was there and together for most of it, so that clients must have been served.
+    /// Whether a majority of nodes was running and connected for most of the period, so that clients must have been served.
     pub quorum: bool,
 }
 
-/// What must have been done for a verdict to mean something.
+/// The minimum activity for a verdict to be meaningful.
 #[derive(Clone, Copy, Debug)]
 pub struct Gates {
-    /// Acknowledged writes, and answered reads, of each at least.
+    /// The minimum number of acknowledged writes, and also of successful reads.
     pub operations: u64,
-    /// Faults at least.
+    /// The minimum number of faults.
     pub faults: usize,
-    /// Answered operations per second before the first fault.
+    /// The minimum rate of completed operations per second before the first fault.
     pub rate: u64,
-    /// Answered operations in each window with a quorum.
+    /// The minimum number of completed operations in each window with a quorum.
     pub served: usize,
 }
 
 impl Gates {
-    /// For a run of about `seconds`.
+    /// The gates for a run of about `seconds`.
     #[must_use]
     pub fn of(seconds: u64) -> Self {
         Self {
@@ -69,10 +68,11 @@ impl Gates {
     }
 }
 
-/// What both checkers say of `ops`; nothing about whether that is enough.
+/// Combines the results of both checkers for `ops`, without applying any gates.
 #[must_use]
 pub fn judge(ops: &[Op]) -> Verdict {
-    let (mut violations, mut doubts) = (Vec::new(), Vec::new());
+    let mut violations = Vec::new();
+    let mut doubts = Vec::new();
     for (key, ops) in by_key(ops) {
         let second = wgl::check(&ops);
         if !zones::is_for(&ops) {
@@ -85,6 +85,7 @@ pub fn judge(ops: &[Op]) -> Verdict {
             }
             continue;
         }
+
         let found = zones::violations(&ops);
         match (found.is_empty(), second) {
             (true, Answer::Linearizable) => {}
@@ -97,6 +98,7 @@ pub fn judge(ops: &[Op]) -> Verdict {
             }
         }
     }
+
     if !violations.is_empty() {
         return Verdict::Violation(violations);
     }
@@ -106,7 +108,7 @@ pub fn judge(ops: &[Op]) -> Verdict {
     Verdict::Valid
 }
 
-/// What a run has shown, its size considered.
+/// As [`judge`], but a run that fails a gate is inconclusive instead of valid.
 #[must_use]
 pub fn of_run(ops: &[Op], counts: Counts, windows: &[Window], gates: Gates) -> Verdict {
     let verdict = judge(ops);
@@ -115,6 +117,7 @@ pub fn of_run(ops: &[Op], counts: Counts, windows: &[Window], gates: Gates) -> V
         Verdict::Unknown(doubts) => doubts,
         Verdict::Valid => Vec::new(),
     };
+
     let mut need = |enough: bool, what: String| {
         if !enough {
             doubts.push(what);
@@ -128,6 +131,7 @@ pub fn of_run(ops: &[Op], counts: Counts, windows: &[Window], gates: Gates) -> V
             counts.writes, counts.reads
         ),
     );
+
     let changes = counts.writes + counts.deletes + counts.unknown;
     need(
         counts.unknown * 10 < changes * 3,
@@ -140,6 +144,7 @@ pub fn of_run(ops: &[Op], counts: Counts, windows: &[Window], gates: Gates) -> V
         windows.len() >= gates.faults,
         format!("{} faults; {} are needed", windows.len(), gates.faults),
     );
+
     let before = windows.iter().map(|window| window.start).min().unwrap_or(0);
     let rate = served(ops, 0, before) as u64 * 1_000_000_000 / before.max(1);
     need(
@@ -156,6 +161,7 @@ pub fn of_run(ops: &[Op], counts: Counts, windows: &[Window], gates: Gates) -> V
             format!("{served} operations were served during: {}", window.what),
         );
     }
+
     if doubts.is_empty() {
         Verdict::Valid
     } else {
@@ -169,7 +175,7 @@ fn served(ops: &[Op], start: u64, end: u64) -> usize {
 }
 
 impl Verdict {
-    /// Prints it for people.
+    /// Prints the verdict to standard output.
     pub fn print(&self) {
         match self {
             Self::Valid => println!("valid: no acknowledged change was lost, no read was stale"),
@@ -187,7 +193,7 @@ impl Verdict {
         }
     }
 
-    /// 0 valid, 1 a violation, 2 unknown. A run that could not be set up ends with 3.
+    /// 0 for valid, 1 for a violation, 2 for unknown. A run that could not be set up exits with 3.
     #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         match self {
@@ -198,10 +204,10 @@ impl Verdict {
     }
 }
 
-/// For tests: the history is linearizable, and both checkers say so.
+/// Asserts that both checkers find the history linearizable.
 ///
 /// # Panics
-/// If not, with what proves it.
+/// If they do not. The message has the proof or the reason.
 #[track_caller]
 pub fn assert_linearizable(ops: &[Op]) {
     match judge(ops) {
@@ -211,7 +217,7 @@ pub fn assert_linearizable(ops: &[Op]) {
     }
 }
 
-/// How many operations of each kind there are, by what became of them.
+/// Counts the operations by kind and outcome.
 #[must_use]
 pub fn count(ops: &[Op]) -> Counts {
     let mut counts = Counts::default();
@@ -233,14 +239,16 @@ mod tests {
     use super::*;
     use crate::history::ABSENT;
 
-    /// A linearizable store with `processes` clients: what they saw.
+    /// Generates the history of `processes` clients of a linearizable store.
     fn honest(random: &mut StdRng, processes: u64, count: usize, deletes: bool) -> Vec<Op> {
-        let (mut value, mut next, mut ops) = (ABSENT, 1, Vec::new());
+        let mut value = ABSENT;
+        let mut next = 1;
+        let mut ops = Vec::new();
         let mut free_at = vec![1u64; usize::try_from(processes).unwrap()];
         let mut effect_at = 1;
         for _ in 0..count {
             let process = random.random_range(0..free_at.len());
-            // Operations take effect one after the other, each somewhere within its own time.
+            // Operations take effect one after the other, each between its own start and end.
             effect_at = free_at[process].max(effect_at) + random.random_range(1..20);
             let start = random.random_range(free_at[process]..effect_at);
             let end = effect_at + random.random_range(1..40);
@@ -271,7 +279,7 @@ mod tests {
         ops
     }
 
-    /// A read, after everything else, of the value of a write that was overwritten for certain.
+    /// Appends a stale read: one that returns a value which was definitely overwritten.
     fn plant(ops: &mut Vec<Op>) -> bool {
         let last_start = ops
             .iter()

@@ -1,8 +1,6 @@
-//! Whether one register can have behaved as clients saw, decided by searching an order: the second opinion.
+//! The second linearizability checker, which searches for a valid order of the operations on one register.
 //!
-//! Goes through the history in time and tries to let each operation in flight take effect; goes back where that leads
-//! nowhere, and never visits the same set of operations with the same value twice. Needs no unique values, so it judges
-//! registers with deletes too. It may take exponential time; [`STEPS`] bounds it.
+//! The search walks the history in time order and tries to let each in-flight operation take effect. It backtracks at a dead end, and never visits the same set of operations with the same value twice. It needs no unique values, so it also supports registers with deletes. It may take exponential time; [`STEPS`] bounds it.
 //!
 //! Source: Wing and Gong, "Testing and verifying concurrent objects", JPDC 17, 1993; Lowe, "Testing for
 //! linearizability", CCPE 29(4), 2017.
@@ -11,28 +9,28 @@ use std::collections::{BTreeSet, HashSet};
 
 use crate::history::{ABSENT, Action, Op};
 
-/// Attempts after which it gives up.
+/// The number of steps after which the search stops without a result.
 pub const STEPS: u64 = 3_000_000;
 
-/// What the search found.
+/// The result of the search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// There is an order that explains everything.
+    /// An order exists that explains every operation.
     Linearizable,
-    /// There is none.
+    /// No such order exists.
     Not,
-    /// Nothing was found in time.
+    /// The search reached [`STEPS`] without a result.
     GaveUp,
 }
 
-/// Judges the operations on one register.
+/// Checks the operations on one register.
 #[must_use]
 pub fn check(ops: &[Op]) -> Answer {
     let ops = prune(ops);
     Search::new(&ops).run()
 }
 
-/// Leaves out changes of unknown outcome that nobody can have seen: with or without them the verdict is the same.
+/// Removes changes with an unknown outcome that no read can have observed. They do not affect the verdict.
 fn prune(ops: &[Op]) -> Vec<Op> {
     let seen: BTreeSet<u64> = ops
         .iter()
@@ -49,7 +47,7 @@ fn prune(ops: &[Op]) -> Vec<Op> {
     ops.iter().copied().filter(needed).collect()
 }
 
-/// A call or an answer; the list holds those that are not taken care of yet.
+/// A call or a response, in a doubly linked list of the events whose operations have not taken effect yet.
 #[derive(Clone, Copy)]
 struct Event {
     op: usize,
@@ -60,16 +58,16 @@ struct Event {
 
 struct Search<'a> {
     ops: &'a [Op],
-    /// The first one is the head of the list and stands for nothing.
+    /// The linked list. Index 0 is a sentinel head.
     events: Vec<Event>,
-    /// Where the answer to each operation stands.
+    /// The index in `events` of each operation's response.
     answers: Vec<Option<usize>>,
-    /// Operations with an answer that have not taken effect.
+    /// The number of operations that have a response and have not taken effect.
     left: usize,
     value: u64,
     done: Vec<u64>,
     seen: HashSet<(Vec<u64>, u64)>,
-    /// Calls that took effect, and the value before.
+    /// The calls that took effect, each with the register's previous value.
     path: Vec<(usize, u64)>,
 }
 
@@ -80,8 +78,9 @@ impl<'a> Search<'a> {
             times.push((op.start, false, at));
             times.extend(op.end.map(|end| (end, true, at)));
         }
-        // Of a call and an answer at the same moment the call comes first: they overlap.
+        // At equal times, calls sort before responses, so that the operations overlap.
         times.sort_unstable();
+
         let head = Event {
             op: usize::MAX,
             is_answer: false,
@@ -102,10 +101,12 @@ impl<'a> Search<'a> {
                 answers[op] = Some(at + 1);
             }
         }
+
         for (at, event) in events.iter_mut().enumerate() {
             event.next = (at + 1) % count;
         }
         events[0].previous = count - 1;
+
         Self {
             ops,
             events,
@@ -124,6 +125,7 @@ impl<'a> Search<'a> {
             if self.left == 0 {
                 return Answer::Linearizable;
             }
+
             let Event {
                 op,
                 is_answer,
@@ -138,7 +140,8 @@ impl<'a> Search<'a> {
                 };
                 continue;
             }
-            // Something that has been answered must have taken effect by now: another order.
+
+            // An operation must take effect before its response, so backtrack and try another order.
             let Some((call, before)) = self.path.pop() else {
                 return Answer::Not;
             };
@@ -262,7 +265,7 @@ mod tests {
 
     #[test]
     fn gives_up_in_the_end() {
-        // Many writes at once, none of them seen in an order that fits: every subset has to be looked at.
+        // Many concurrent writes, with reads that no order explains, force the search to visit every subset.
         let mut ops: Vec<Op> = (1..=28)
             .map(|value| op(Action::Write(value), value, Some(1000)))
             .collect();

@@ -1,8 +1,6 @@
-//! Clients that write and read registers while things break, and what they saw.
+//! Clients that write and read registers during faults, and record their history.
 //!
-//! A register is a path of a KV mount; its value is `{"value": N}`. Every client has one request in flight at a time and
-//! repeats nothing. After a number of operations a place of a register goes to a fresh one, so that no register's history
-//! grows too long to be judged by search.
+//! A register is a path in a KV mount, with the value `{"value": N}`. Every client has one request in flight at a time and never retries. A *place* is a path prefix with one current register. That register is replaced after a number of operations, so that no history grows too long for the search.
 
 use std::{
     sync::{
@@ -21,38 +19,38 @@ use crate::{
     machine::wait_for,
 };
 
-/// Complaints kept of each client.
+/// The number of errors recorded for each client.
 const COMPLAINTS: usize = 5;
-/// Operations on one register before another takes its place.
+/// The number of operations on one register before another replaces it.
 const OPERATIONS_PER_REGISTER: u64 = 200;
-/// One change in so many is a delete, in registers that are ever deleted: every fourth.
+/// One change in this many is a delete. Only every fourth register gets deletes.
 const DELETES: u32 = 8;
 
-/// How many operations ended how.
+/// Operation counts by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Writes that were acknowledged.
     pub writes: u64,
     /// Deletes that were acknowledged.
     pub deletes: u64,
-    /// Reads that were answered.
+    /// Reads that succeeded.
     pub reads: u64,
     /// Changes whose outcome is not known.
     pub unknown: u64,
-    /// Requests that were refused, or could not be sent, and reads without an answer.
+    /// Requests that were rejected or could not be sent, and reads without a response.
     pub failed: u64,
 }
 
-/// Everything that all clients saw.
+/// The combined history of all clients.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// The operations.
     pub ops: Vec<Op>,
-    /// How they ended.
+    /// The operation counts by outcome.
     pub counts: Counts,
     /// When each acknowledged write ended, nanoseconds; not sorted.
     pub acknowledged: Vec<u64>,
-    /// What came instead of an answer that is wanted, the first few of each client.
+    /// The first few errors and unexpected responses of each client.
     pub complaints: Vec<String>,
 }
 
@@ -90,14 +88,14 @@ impl Shared {
             .max(1)
     }
 
-    /// The register that is at `place` now.
+    /// Counts one operation at `place` and returns the place's current register.
     fn register(&self, place: usize) -> usize {
         let used = self.used[place].fetch_add(1, Ordering::Relaxed);
         let generation = usize::try_from(used / OPERATIONS_PER_REGISTER).unwrap_or(usize::MAX);
         generation * self.places.len() + place
     }
 
-    /// Registers there have been so far, at all places.
+    /// All registers used so far, at all places.
     fn registers(&self) -> Vec<usize> {
         let mut all = Vec::new();
         for (place, used) in self.used.iter().enumerate() {
@@ -111,7 +109,8 @@ impl Shared {
     }
 
     fn path(&self, key: usize) -> String {
-        let (place, generation) = (key % self.places.len(), key / self.places.len());
+        let place = key % self.places.len();
+        let generation = key / self.places.len();
         format!("{}-{generation}", self.places[place])
     }
 
@@ -120,14 +119,14 @@ impl Shared {
     }
 }
 
-/// Clients at work.
+/// A running set of clients.
 pub struct Load {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<History>>,
 }
 
 impl Load {
-    /// One thread for each of `clients`, at registers at `places` (`MOUNT/NAME`), resting `pause` after each request.
+    /// Starts one thread for each of `clients`. Each uses the registers at `places` (`MOUNT/NAME`) and sleeps for `pause` after each request.
     #[must_use]
     pub fn start(clients: Vec<Client>, places: Vec<String>, pause: Duration) -> Self {
         let shared = Arc::new(Shared {
@@ -164,10 +163,10 @@ impl Load {
         });
     }
 
-    /// Ends the clients.
+    /// Stops the clients.
     ///
     /// # Panics
-    /// If one of them has.
+    /// If a client has panicked.
     #[must_use]
     pub fn stop(self) -> Finished {
         self.shared.stop.store(true, Ordering::Relaxed);
@@ -194,19 +193,18 @@ fn merge(all: &mut History, one: History) {
     all.counts.failed += one.counts.failed;
 }
 
-/// Clients that have ended; more can still be asked by the same clock.
+/// A stopped load. Further operations can still be added to its history, on the same clock.
 pub struct Finished {
     shared: Arc<Shared>,
-    /// What was seen.
+    /// The recorded history.
     pub history: History,
 }
 
 impl Finished {
-    /// Reads every register through each of `clients`; the newest at each place is written too, and read again. All of
-    /// that is added to the history.
+    /// Reads every register through each of `clients`. The newest register at each place is also written and read again. All these operations are added to the history.
     ///
     /// # Panics
-    /// If any of that is not answered: the cluster is supposed to be healthy by now.
+    /// If any of them fails, because the cluster should be healthy by now.
     pub fn look_at_everything(&mut self, clients: &[Client]) {
         let places = self.shared.places.len();
         let registers = self.shared.registers();
@@ -240,7 +238,7 @@ fn work(shared: &Shared, client: Client, pause: Duration) -> History {
         } else {
             worker.write(key)
         };
-        // A server that is away must not be asked in a tight loop.
+        // Do not retry an unavailable server in a tight loop.
         thread::sleep(if served {
             pause
         } else {
@@ -299,19 +297,21 @@ impl<'a> Worker<'a> {
             Action::Delete | Action::Read(_) => self.ask("DELETE", key, None),
         };
         let now = self.shared.now();
+
         let end = match answer {
             Ok(answer) if answer.status == 204 => Some(now),
             Err(RequestError::NotSent(_)) => {
                 self.history.counts.failed += 1;
                 return false;
             }
-            // Redirects and refusals of the request itself are decided before anything is proposed.
+            // Redirects and 4xx rejections are decided before anything is proposed.
             Ok(answer) if (300..500).contains(&answer.status) => {
                 self.history.counts.failed += 1;
                 return false;
             }
             Ok(_) | Err(RequestError::Unknown(_)) => None,
         };
+
         self.record(key, action, start, end);
         match (end, action) {
             (Some(end), Action::Write(_)) => {
@@ -322,7 +322,7 @@ impl<'a> Worker<'a> {
             (Some(_), Action::Delete | Action::Read(_)) => self.history.counts.deletes += 1,
             (None, _) => {
                 self.history.counts.unknown += 1;
-                // The operation goes on for ever, and a process does one thing at a time.
+                // The operation stays in flight forever and a process has only one at a time, so continue as a new process.
                 self.process = self.shared.process();
             }
         }
@@ -348,6 +348,7 @@ impl<'a> Worker<'a> {
         let path = format!("/v1/{}", self.shared.path(key));
         let body = value.map(|value| json!({ "value": value }));
         let answer = self.session.request(method, &path, body.as_ref());
+
         let complaint = match &answer {
             Ok(answer) if matches!(answer.status, 200 | 204 | 404) => None,
             Ok(answer) => Some(format!("{} {}", answer.status, answer.text().trim())),
@@ -361,6 +362,7 @@ impl<'a> Worker<'a> {
             );
             self.history.complaints.push(line);
         }
+
         if answer.is_err() {
             self.session = Session::new(self.client.clone());
         }
@@ -368,11 +370,11 @@ impl<'a> Worker<'a> {
     }
 }
 
-/// The register's value in an answer to a read; `None` if the read failed.
+/// The register's value in the response to a read, or `None` if the read failed.
 fn value_read(answer: &Response) -> Option<u64> {
     match answer.status {
         200 => answer.json()["data"]["value"].as_u64(),
-        // Nothing there. A 404 with a text means something else: no such mount.
+        // The register is absent. A 404 with an error message means that the mount does not exist.
         404 if answer.errors().is_empty() => Some(ABSENT),
         _ => None,
     }

@@ -1,14 +1,10 @@
-//! Whether a set of registers can have behaved as clients saw, decided by zones: the judge.
+//! The primary linearizability checker for registers, which uses the zone algorithm.
 //!
 //! In: a history. Out: the violations, each with the operations that prove it.
 //!
-//! Every write writes another value, so which write a read saw is known, and the question is decided in n·log n by
-//! zones. All operations on one value form a cluster; `f` is the earliest end in it, `s` the latest start. If `f < s`,
-//! the register held the value from `f` to `s` without a break (a forward zone); else one moment between `s` and `f`
-//! is enough (a backward zone). The history is linearizable if and only if no read ends before its write starts, no two
-//! forward zones overlap, and no backward zone lies within a forward zone.
+//! Every write has a unique value, so each read identifies its write, and the check takes O(n log n). All operations on one value form a cluster; `f` is the earliest end in it, and `s` the latest start. If `f < s`, the register held the value continuously from `f` to `s` (a forward zone). Otherwise one moment between `s` and `f` is enough (a backward zone). The history is linearizable if and only if no read ends before its write starts, no two forward zones overlap, and no backward zone lies within a forward zone.
 //!
-//! Deletes all write the same value, so a register that was ever deleted is not for this checker ([`is_for`]).
+//! All deletes write the same value, so this checker does not apply to a register that was ever deleted ([`is_for`]).
 //!
 //! Source: Gibbons and Korach, "Testing shared memories", SIAM J. Comput. 26(4), 1997, §4.
 
@@ -16,7 +12,7 @@ use std::collections::BTreeMap;
 
 use crate::history::{ABSENT, Action, Op, by_key};
 
-/// Whether zones can judge a register with these operations.
+/// Whether the zone algorithm applies to a register with these operations.
 #[must_use]
 pub fn is_for(ops: &[Op]) -> bool {
     !ops.iter().any(|op| op.action == Action::Delete)
@@ -25,28 +21,28 @@ pub fn is_for(ops: &[Op]) -> bool {
 /// Why a history is not linearizable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Violation {
-    /// A read gave a value that nobody has written.
+    /// A read returned a value that was never written.
     Phantom {
         /// The read.
         read: Op,
     },
-    /// A read gave a value before its write had begun.
+    /// A read returned a value before its write had begun.
     FromTheFuture {
         /// The read.
         read: Op,
     },
     /// The register must have held both values at the same time: an acknowledged write was lost, or a read was stale.
     Overlap {
-        /// Which register.
+        /// The register's number.
         key: usize,
-        /// The one value, and the operations on it.
+        /// The first value and the operations on it.
         one: (u64, Vec<Op>),
-        /// The other.
+        /// The second value and the operations on it.
         other: (u64, Vec<Op>),
     },
 }
 
-/// Every violation in the registers of `ops` that zones can judge; none for an empty history, so look at what was done first.
+/// Returns every violation in the registers of `ops` to which the algorithm applies. An empty history has none, so the caller must check that enough operations ran.
 #[must_use]
 pub fn violations(ops: &[Op]) -> Vec<Violation> {
     by_key(ops)
@@ -65,7 +61,9 @@ struct Zone {
 fn violations_of_register(key: usize, ops: &[Op]) -> Vec<Violation> {
     let mut found = Vec::new();
     let clusters = clusters(key, ops, &mut found);
-    let (mut forward, mut backward) = (Vec::new(), Vec::new());
+
+    let mut forward = Vec::new();
+    let mut backward = Vec::new();
     for (value, ops) in &clusters {
         let first_end = ops
             .iter()
@@ -87,6 +85,7 @@ fn violations_of_register(key: usize, ops: &[Op]) -> Vec<Violation> {
             });
         }
     }
+
     let overlap = |one: &Zone, other: &Zone| Violation::Overlap {
         key,
         one: (
@@ -104,8 +103,8 @@ fn violations_of_register(key: usize, ops: &[Op]) -> Vec<Violation> {
             found.push(overlap(&pair[0], &pair[1]));
         }
     }
-    // Overlaps are reported already; below each backward zone's start only the last forward zone can reach over it, or
-    // one that overlaps that one.
+
+    // Only the last forward zone that starts before a backward zone needs checking. An earlier one that contains the backward zone overlaps that last one, which is already reported.
     for zone in &backward {
         let after = forward.partition_point(|other| other.low < zone.low);
         if let Some(around) = forward[..after]
@@ -118,7 +117,7 @@ fn violations_of_register(key: usize, ops: &[Op]) -> Vec<Violation> {
     found
 }
 
-/// Operations by value, writes without effect left out.
+/// Groups the operations by value, omitting writes without effect. Adds impossible reads to `found`.
 fn clusters(key: usize, ops: &[Op], found: &mut Vec<Violation>) -> BTreeMap<u64, Vec<Op>> {
     let mut clusters: BTreeMap<u64, Vec<Op>> = BTreeMap::new();
     let beginning = Op {
@@ -129,11 +128,13 @@ fn clusters(key: usize, ops: &[Op], found: &mut Vec<Violation>) -> BTreeMap<u64,
         end: Some(0),
     };
     clusters.insert(ABSENT, vec![beginning]);
+
     for op in ops {
         if let Action::Write(value) = op.action {
             clusters.entry(value).or_default().push(*op);
         }
     }
+
     for op in ops {
         let Action::Read(value) = op.action else {
             continue;
@@ -149,7 +150,8 @@ fn clusters(key: usize, ops: &[Op], found: &mut Vec<Violation>) -> BTreeMap<u64,
             }
         }
     }
-    // A write nobody saw and nobody acknowledged may never have happened.
+
+    // A write that was neither read nor acknowledged may never have happened.
     clusters.retain(|_, cluster| cluster.iter().any(|op| op.end.is_some()));
     clusters
 }
@@ -260,7 +262,7 @@ mod tests {
         assert!(violations(&[write(1, 1, 2), other]).is_empty());
     }
 
-    /// Tries every order that respects time: slow, and obviously right.
+    /// A slow but obviously correct reference that tries every order consistent with the operations' times.
     fn linearizable_by_trying(left: &[Op], value: u64) -> bool {
         if left.iter().all(|op| op.end.is_none()) {
             return true;
@@ -292,8 +294,10 @@ mod tests {
         ) -> Vec<Op> {
             let mut written = 0;
             shape.iter().enumerate().map(|(at, (is_write, seen, known))| {
-                let (a, b) = (times[2 * at], times[2 * at + 1]);
-                let (start, end) = (a.min(b), a.max(b));
+                let a = times[2 * at];
+                let b = times[2 * at + 1];
+                let start = a.min(b);
+                let end = a.max(b);
                 if *is_write {
                     written += 1;
                     Op { process: 0, key: 0, action: Action::Write(written), start, end: known.then_some(end) }

@@ -1,16 +1,13 @@
-//! What clients behind HAProxy see while nodes die and leave: an open-loop load of 80 requests a second, half of them
-//! writes, clients that allow 10 s; the leader killed, followers killed, every node stopped in turn, every node killed and started at
-//! once, before HAProxy notices.
+//! Measures what clients behind HAProxy see during failover. The load is open-loop: 80 requests per second, half of them writes, with a 10 s timeout. The run kills the leader, kills followers, stops every node in turn, and then kills and restarts every node in turn before HAProxy notices.
 //!
-//! `failover [--kills N]`: N kills of the leader, 10 if not said. `--fault hang`: the leader stands still (SIGSTOP) instead;
-//! `--fault vanish`: it is cut off from everybody without a word, as by a pulled cable; that needs root, iproute2 and
-//! nftables. Nobody is told of these two, so they take the lease's time, and a request that a node has already may fail.
-//! `--direct`: no HAProxy, but as many clients at each node, and what counts is how the nodes that nothing happens to answer.
+//! `failover [--kills N]` kills the leader N times (default 10).
 //!
-//! Prints, for each kind of event, the time from it to the first write that was sent after it and acknowledged, the slowest
-//! request counted from when it was due, and the requests that failed. The server is `strongroom` beside this program, or `$STRONGROOM_TEST_BIN`.
+//! - `--fault hang` stops the leader with SIGSTOP instead. `--fault vanish` silently drops all its traffic, like an unplugged cable, and needs root, iproute2 and nftables. Peers get no notice of these two faults, so failover waits for the lease to expire, and a request that a node has already accepted may fail.
+//! - `--direct` omits HAProxy and runs the same number of clients against each node. Only requests to unaffected nodes count.
 //!
-//! Exit code 0: no request failed. 1: one has. 3: the run itself failed.
+//! For each kind of event, the report has the time until the first acknowledged write sent after it, the slowest request measured from its due time, and the failed requests. The server is `strongroom` beside this program, or `$STRONGROOM_TEST_BIN`.
+//!
+//! Exit codes: 0 if no request failed, 1 if one did, 3 if the harness failed.
 #![allow(
     clippy::expect_used,
     clippy::panic,
@@ -31,12 +28,12 @@ use strongroom_jepsen_tests::{
     run,
 };
 
-/// Clients, and how often each of them sends.
+/// The number of clients. Each sends one request per [`INTERVAL`].
 const CLIENTS: usize = 16;
 const INTERVAL: Duration = Duration::from_millis(200);
-/// What a client allows.
+/// The clients' request timeout.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The same where it is measured how long an answer takes.
+/// The request timeout with `--direct`, which measures how long responses take.
 const LONG_PATIENCE: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,18 +46,18 @@ enum Event {
     Vanish,
 }
 
-/// An event, and whom it met.
+/// An injected event and the node that it affected.
 struct Met {
     event: Event,
     at: Instant,
     node: usize,
     led: bool,
-    /// When the next one was, if there was one.
+    /// The time of the next event, if there was one.
     until: Option<Instant>,
 }
 
 impl Met {
-    /// Whether the request was under way at some time between this event and the next.
+    /// Whether the request was in flight at some time between this event and the next.
     fn concerns(&self, request: &Request) -> bool {
         request.ended >= self.at && self.until.is_none_or(|until| request.due < until)
     }
@@ -71,7 +68,7 @@ fn main() -> ExitCode {
     run::guarded(move || failover(usize::try_from(kills).unwrap_or(10)))
 }
 
-/// What is done, in this order.
+/// The events to inject, in order.
 fn schedule(times: usize) -> Vec<Event> {
     let only = match run::option("fault").as_deref() {
         None => {
@@ -104,6 +101,7 @@ fn failover(times: usize) -> ExitCode {
     let schedule = schedule(times);
     let mut cluster = start(schedule.contains(&Event::Vanish));
     cluster.mount_kv("kv", false);
+
     let direct = run::flag("direct");
     let haproxy = (!direct).then(|| Haproxy::start(&cluster));
     let clients: Vec<Client> = match &haproxy {
@@ -126,6 +124,7 @@ fn failover(times: usize) -> ExitCode {
             Event::KillFollower => leader % 3 + 1,
             Event::Terminate(node) | Event::KillAndStart(node) => node,
         };
+
         let at = Instant::now();
         match event {
             Event::KillLeader | Event::KillFollower | Event::KillAndStart(_) => cluster.kill9(node),
@@ -137,6 +136,7 @@ fn failover(times: usize) -> ExitCode {
             }
         }
         println!("{}  {event:?}, node {node}, leader {leader}", clock());
+
         if let Some(before) = events.last_mut() {
             before.until = Some(at);
         }
@@ -147,6 +147,7 @@ fn failover(times: usize) -> ExitCode {
             led: node == leader,
             until: None,
         });
+
         thread::sleep(Duration::from_millis(match event {
             Event::Hang | Event::Vanish => 5000,
             Event::KillLeader | Event::KillFollower | Event::Terminate(_) => 2500,
@@ -163,8 +164,8 @@ fn failover(times: usize) -> ExitCode {
             }
         }
         cluster.wait_all();
-        // What a node had when its network went reaches it some seconds after the network is back: the kernels send it again then.
-        // It must not meet the next fault.
+
+        // TCP retransmits a vanished node's pending data some seconds after its network returns. That data must not overlap with the next fault.
         thread::sleep(Duration::from_millis(match event {
             Event::Vanish => 6000,
             Event::KillLeader
@@ -174,8 +175,10 @@ fn failover(times: usize) -> ExitCode {
             | Event::Hang => 1500,
         }));
     }
+
     let mut requests = load.stop();
     cluster.assert_no_panics();
+
     if direct {
         requests.retain(|request| {
             let mut met = events.iter().filter(|met| met.concerns(request));
@@ -195,7 +198,7 @@ fn failover(times: usize) -> ExitCode {
     report(&requests, &events)
 }
 
-/// Time of day in UTC, as the nodes' logs have it.
+/// The time of day in UTC, in the format of the nodes' logs.
 fn clock() -> String {
     let output = std::process::Command::new("date")
         .args(["-u", "+%H:%M:%S.%3N"])
@@ -217,7 +220,9 @@ fn report(requests: &[Request], events: &[Met]) -> ExitCode {
         ("kill -9 and start at once", 6),
     ] {
         let mut gaps: Vec<Duration> = Vec::new();
-        let (mut slowest, mut failed, mut count) = (Duration::ZERO, 0, 0);
+        let mut slowest = Duration::ZERO;
+        let mut failed = 0;
+        let mut count = 0;
         for met in events {
             let kind = match (met.event, met.led) {
                 (Event::KillLeader, _) => 0,
@@ -231,8 +236,9 @@ fn report(requests: &[Request], events: &[Met]) -> ExitCode {
             if kind != wanted {
                 continue;
             }
+
             gaps.extend(gap(requests, met.at));
-            // What was under way when it happened belongs to it too.
+            // Requests that were in flight when the event happened count too.
             let during = requests.iter().filter(|request| {
                 request.ended >= met.at && met.until.is_none_or(|until| request.ended < until)
             });
@@ -242,6 +248,7 @@ fn report(requests: &[Request], events: &[Met]) -> ExitCode {
                 slowest = slowest.max(request.ended - request.due);
             }
         }
+
         gaps.sort_unstable();
         if let (Some(median), Some(max)) = (gaps.get(gaps.len() / 2), gaps.last()) {
             println!(
@@ -254,13 +261,14 @@ fn report(requests: &[Request], events: &[Met]) -> ExitCode {
             );
         }
     }
+
     let failed: Vec<&Request> = requests
         .iter()
         .filter(|request| request.failed.is_some())
         .collect();
     println!("{} requests, {} failed", requests.len(), failed.len());
     for request in failed.iter().take(20) {
-        // The last event before it was given up, or up to two: what it met may be the one before.
+        // Show the last two events before the request ended, because the earlier one may be the cause.
         let near: Vec<String> = events
             .iter()
             .rev()
@@ -282,6 +290,7 @@ fn report(requests: &[Request], events: &[Met]) -> ExitCode {
             near.join(", ")
         );
     }
+
     if failed.is_empty() && !requests.is_empty() {
         ExitCode::SUCCESS
     } else {
@@ -289,7 +298,7 @@ fn report(requests: &[Request], events: &[Met]) -> ExitCode {
     }
 }
 
-/// Seconds from `event` to `moment`, which may be before it.
+/// Seconds from `event` to `moment`; negative if `moment` is earlier.
 fn offset(event: Instant, moment: Instant) -> f64 {
     if moment >= event {
         (moment - event).as_secs_f64()

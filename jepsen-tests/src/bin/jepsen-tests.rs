@@ -32,7 +32,7 @@ fn main() -> ExitCode {
         Ok(Command::Operator(plan)) => operator::run(&plan),
         Ok(Command::Dr(plan)) => dr::proof::run(&plan),
         Ok(Command::Planted { out }) => ExitCode::from(u8::from(!suite::all_are_found(out))),
-        // Clap's own code for this is 2, which is a verdict here.
+        // Clap would exit with 2, which is a verdict here.
         Err(error) if error.use_stderr() => {
             eprint!("{error}");
             ExitCode::from(run::HARNESS_FAILED)

@@ -1,10 +1,8 @@
-//! A request that makes something up gives it out once: programs log in a hundred times a second through `HAProxy` while leaders are killed.
+//! Checks that a login creates exactly one token during failover: clients log in 100 times per second through `HAProxy` while leaders are killed.
 //!
-//! `logins [--kills N]`: N kills of the leader, 6 if not said. At the end every token that was given out must work, none was given twice,
-//! and as many are stored as were given out, or one more for each login whose outcome its client does not know.
+//! `logins [--kills N]` kills the leader N times (default 6). At the end, every issued token must work and none may have been issued twice. The number of stored tokens must equal the number issued, plus at most one for each login with an unknown outcome.
 //!
-//! The server is `strongroom` beside this program, or `$STRONGROOM_TEST_BIN`. Exit code 0: so it is, and no login failed. 1: not so.
-//! 3: the run itself failed.
+//! The server is `strongroom` beside this program, or `$STRONGROOM_TEST_BIN`. Exit codes: 0 if these conditions hold and no login failed, 1 otherwise, 3 if the harness failed.
 #![allow(
     clippy::expect_used,
     clippy::panic,
@@ -25,22 +23,22 @@ use std::{
 use serde_json::{Value, json};
 use strongroom_jepsen_tests::{Client, Cluster, haproxy::Haproxy, run};
 
-/// Clients, and how often each of them logs in: a hundred times a second together.
+/// The number of clients. Each logs in once per [`INTERVAL`], for a total of 100 logins per second.
 const CLIENTS: usize = 20;
 const INTERVAL: Duration = Duration::from_millis(200);
-/// What a client allows.
+/// The clients' request timeout.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Threads that look at the tokens at the end.
+/// The number of threads that look up the tokens at the end.
 const LOOKERS: usize = 8;
 
-/// What a client has seen.
+/// The results of one client's logins.
 #[derive(Default)]
 struct Seen {
     /// Tokens and their accessors.
     given: Vec<(String, String)>,
-    /// Logins that may have made a token.
+    /// Failed logins that may have created a token.
     unknown: usize,
-    /// What was answered instead of a token.
+    /// The error of each failed login.
     failed: Vec<String>,
 }
 
@@ -77,10 +75,12 @@ fn logins(kills: u64) -> ExitCode {
     let clients: Vec<_> = (0..CLIENTS)
         .map(|number| {
             let client = haproxy.client(&cluster).with_timeout(PATIENCE);
-            let (stop, credentials) = (Arc::clone(&stop), credentials.clone());
+            let stop = Arc::clone(&stop);
+            let credentials = credentials.clone();
             thread::spawn(move || log_in(&client, &credentials, &stop, number))
         })
         .collect();
+
     for _ in 0..kills {
         thread::sleep(Duration::from_secs(2));
         let leader = cluster.leader();
@@ -90,6 +90,7 @@ fn logins(kills: u64) -> ExitCode {
         cluster.start_node(leader);
         cluster.wait_all();
     }
+
     stop.store(true, Ordering::Relaxed);
     let mut all = Seen::default();
     for client in clients {
@@ -98,11 +99,12 @@ fn logins(kills: u64) -> ExitCode {
         all.unknown += seen.unknown;
         all.failed.extend(seen.failed);
     }
+
     cluster.assert_no_panics();
     judge(&cluster, &all, before)
 }
 
-/// Logs in again and again, each time when it is due.
+/// Logs in once per [`INTERVAL`] until `stop` is set.
 fn log_in(client: &Client, credentials: &Value, stop: &AtomicBool, number: usize) -> Seen {
     let mut seen = Seen::default();
     let spread = INTERVAL * u32::try_from(number).unwrap_or_default() / 20;
@@ -118,7 +120,7 @@ fn log_in(client: &Client, credentials: &Value, stop: &AtomicBool, number: usize
                     .push((text(&answer, "/auth/client_token"), accessor));
             }
             Ok(answer) => {
-                // What is not known to have been done is said so, by 500 and 504 (the load balancer's).
+                // An unknown outcome is reported as 500, or as 504 by the load balancer.
                 seen.unknown += usize::from(answer.status >= 500 && answer.status != 503);
                 seen.failed
                     .push(format!("{} {}", answer.status, answer.text()));
@@ -135,6 +137,7 @@ fn log_in(client: &Client, credentials: &Value, stop: &AtomicBool, number: usize
 fn judge(cluster: &Cluster, all: &Seen, before: usize) -> ExitCode {
     let accessors: HashSet<&String> = all.given.iter().map(|(_, accessor)| accessor).collect();
     let twice = all.given.len() - accessors.len();
+
     let dead: usize = thread::scope(|scope| {
         let parts = all.given.chunks(all.given.len().div_ceil(LOOKERS).max(1));
         let lookers: Vec<_> = parts
@@ -155,6 +158,7 @@ fn judge(cluster: &Cluster, all: &Seen, before: usize) -> ExitCode {
             .map(|count| count.expect("a look that does not panic"))
             .sum()
     });
+
     let stored = cluster.client(1).list("auth/token/accessors").len() - before;
     let given = all.given.len();
     println!(
@@ -165,6 +169,7 @@ fn judge(cluster: &Cluster, all: &Seen, before: usize) -> ExitCode {
     for failure in all.failed.iter().take(10) {
         println!("    {failure}");
     }
+
     let is_right = dead == 0 && twice == 0 && (given..=given + all.unknown).contains(&stored);
     if is_right && all.failed.is_empty() && given > 0 {
         ExitCode::SUCCESS

@@ -1,5 +1,4 @@
-//! Keeps the data of a release for later ones to open: `make_fixture [--kind KIND] [ARCHIVE.tar.gz]`. The README in
-//! `node/tests/fixtures` says more. The server is `strongroom` beside this program, or `$STRONGROOM_TEST_BIN`.
+//! Archives the data of a release for later releases to open: `make_fixture [--kind KIND] [ARCHIVE.tar.gz]`. See the README in `node/tests/fixtures`. The server is `strongroom` beside this program, or `$STRONGROOM_TEST_BIN`.
 
 use std::{
     path::{Path, PathBuf},

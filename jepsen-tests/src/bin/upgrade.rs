@@ -1,8 +1,7 @@
 //! A rolling upgrade between two real builds, with rollback and finalize: `upgrade --old OLD --new NEW [--short] [--dr-first SITE]`.
 //! Needs haproxy.
 //!
-//! Exit code 0: no request failed and nothing was lost. 1: not so. 2: the checkers cannot tell. 3: the run did not get to its
-//! end, and says where it stopped.
+//! Exit codes: 0 if no request failed and nothing was lost, 1 otherwise, 2 if the checkers are inconclusive, 3 if the run stopped early (the output says where).
 
 use std::process::ExitCode;
 
@@ -15,7 +14,7 @@ use strongroom_jepsen_tests::{
 fn main() -> ExitCode {
     run::guarded(|| match Plan::try_parse() {
         Ok(plan) => upgrade::run(&plan),
-        // Clap's own code for this is 2, which is a verdict here.
+        // Clap would exit with 2, which is a verdict here.
         Err(error) if error.use_stderr() => {
             eprint!("{error}");
             ExitCode::from(run::HARNESS_FAILED)

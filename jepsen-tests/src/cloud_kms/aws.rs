@@ -38,7 +38,9 @@ fn operate(state: &mut State, request: &Request) -> Result<Value, Refusal> {
         Some((_, key)) => (key, state.newest(key)?),
         None => split_version(id.rsplit('/').next().unwrap_or(id))?,
     };
-    let (arn, context) = (Service::Aws.label(key, version), &body["EncryptionContext"]);
+
+    let arn = Service::Aws.label(key, version);
+    let context = &body["EncryptionContext"];
     match request.header("x-amz-target") {
         "TrentService.Encrypt" => {
             let ciphertext = state.encrypt(key, version, context, bytes("Plaintext")?)?;

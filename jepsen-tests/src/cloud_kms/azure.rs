@@ -25,6 +25,7 @@ pub(super) fn respond(state: &mut State, request: &Request) -> (u16, Value) {
             json!({ "access_token": state.issue_token(), "expires_in": 3599, "token_type": "Bearer" }),
         );
     }
+
     let (status, code, inner) = match operate(state, request) {
         Ok(body) => return (200, body),
         Err(Refusal::Fault(Fault::Throttled)) => (429, "Throttled", None),
@@ -63,6 +64,7 @@ fn operate(state: &mut State, request: &Request) -> Result<Value, Refusal> {
         }
         _ => return Err(Refusal::NotFound),
     };
+
     let body = request.json();
     let value = BASE64_URL
         .decode(body["value"].as_str().unwrap_or_default())
@@ -70,6 +72,7 @@ fn operate(state: &mut State, request: &Request) -> Result<Value, Refusal> {
     let value = value
         .filter(|_| body["alg"] == "RSA-OAEP-256")
         .ok_or(Refusal::Invalid)?;
+
     let result = match operation {
         "wrapkey" => state.encrypt(key, version, &Value::Null, value)?,
         "unwrapkey" => state.decrypt(key, Some(version), &Value::Null, &value)?,

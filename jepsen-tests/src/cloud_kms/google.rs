@@ -39,6 +39,7 @@ fn operate(state: &mut State, request: &Request) -> Result<Value, Refusal> {
         .and_then(|rest| rest.split_once(':'))
         .ok_or(Refusal::NotFound)?;
     let body = request.json();
+
     // The service makes checksums optional; the mock requires them.
     let checked = |field: &str| {
         let bytes = BASE64.decode(body[field].as_str().unwrap_or_default()).ok();
@@ -50,6 +51,7 @@ fn operate(state: &mut State, request: &Request) -> Result<Value, Refusal> {
         bytes[0] ^= u8::from(is_corrupted);
         (BASE64.encode(bytes), checksum)
     };
+
     let context = json!(checked("additionalAuthenticatedData")?);
     match operation {
         "encrypt" => {
@@ -73,7 +75,7 @@ fn operate(state: &mut State, request: &Request) -> Result<Value, Refusal> {
     }
 }
 
-/// RFC 3720, section 12.1, as JSON has a 64-bit integer.
+/// The CRC-32C of RFC 3720, section 12.1, as a decimal string, which is how the API encodes a 64-bit integer in JSON.
 fn crc32c(bytes: &[u8]) -> String {
     let shift = |crc: u32, _| (crc >> 1) ^ ((crc & 1) * 0x82f6_3b78);
     let crc = bytes.iter().fold(u32::MAX, |crc, byte| {

@@ -1,4 +1,4 @@
-//! As much of an HTTP server as the mocks need: one request for each connection, and JSON responses.
+//! A minimal HTTP server for the mocks: one request per connection, and JSON responses.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,7 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// By its name in lower case; empty if absent.
+    /// The value of the header with the lowercase `name`, or an empty string if it is absent.
     pub(super) fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", String::as_str)
     }
@@ -68,7 +68,9 @@ impl Server {
             address: listener.local_addr().unwrap(),
             is_stopped: Arc::default(),
         };
-        let (is_stopped, respond) = (Arc::clone(&server.is_stopped), Arc::new(respond));
+        let is_stopped = Arc::clone(&server.is_stopped);
+        let respond = Arc::new(respond);
+
         thread::spawn(move || {
             let streams = listener
                 .incoming()
@@ -93,7 +95,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.is_stopped.store(true, Ordering::SeqCst);
-        // Ends the wait for a connection.
+        // Wake the accept loop so that it sees the flag.
         let _ = TcpStream::connect(self.address);
     }
 }

@@ -1,7 +1,6 @@
 //! A loopback mock of AWS KMS, Google Cloud KMS or Azure Key Vault, with the endpoint that issues its credentials.
 //!
-//! A key has versions, numbered from 1. In AWS each version is a key of its own, and the key's name is an alias for the newest.
-//! A ciphertext is a random handle to a remembered plaintext.
+//! A key has versions, numbered from 1. In AWS each version is a separate key, and the key's name is an alias for the newest. A ciphertext is a random handle to a stored plaintext.
 
 mod aws;
 mod azure;
@@ -40,7 +39,7 @@ impl Service {
         }
     }
 
-    /// What `sys/sealwrap/keys` calls a version of a key.
+    /// The label of a key version in `sys/sealwrap/keys`.
     #[must_use]
     pub fn label(self, key: &str, version: usize) -> String {
         match self {
@@ -67,7 +66,7 @@ impl Service {
     }
 }
 
-/// What the service does to a request.
+/// A fault that the mock injects into a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// Reports a rate limit.
@@ -96,18 +95,18 @@ struct Ciphertext {
     plaintext: Vec<u8>,
 }
 
-/// What the mock knows.
+/// The mock's keys, ciphertexts, tokens and faults.
 #[derive(Default)]
 pub struct State {
     /// Whether each version is enabled.
     keys: BTreeMap<String, Vec<bool>>,
     ciphertexts: BTreeMap<Vec<u8>, Ciphertext>,
     tokens: BTreeSet<String>,
-    /// For the next requests, the last one first.
+    /// Faults for the next requests, consumed from the end.
     pub next_faults: Vec<Fault>,
-    /// For all other requests.
+    /// The fault for requests once `next_faults` is empty.
     pub fault: Option<Fault>,
-    /// Requests for keys so far.
+    /// The number of key requests so far.
     pub requests: usize,
 }
 
@@ -122,7 +121,7 @@ impl State {
         self.keys.get_mut(key).expect("the key exists")[version - 1] = is_enabled;
     }
 
-    /// Everything that was encrypted.
+    /// All plaintexts that the mock has encrypted.
     #[must_use]
     pub fn plaintexts(&self) -> Vec<Vec<u8>> {
         self.ciphertexts
@@ -137,7 +136,7 @@ impl State {
         token
     }
 
-    /// Returns whether the response is to be corrupted.
+    /// Authenticates a request and applies the next fault. Returns whether to corrupt the response.
     fn admit(&mut self, token: &str) -> Result<bool, Refusal> {
         self.requests += 1;
         let token = token.trim_start_matches("Bearer ");
@@ -207,7 +206,7 @@ impl State {
     }
 }
 
-/// `KEY-VERSION`, which is a key ID in AWS and a version in Azure.
+/// Parses `KEY-VERSION`, which is a key ID in AWS and a version in Azure.
 fn split_version(id: &str) -> Result<(&str, usize), Refusal> {
     let (key, version) = id.rsplit_once('-').ok_or(Refusal::NotFound)?;
     Ok((key, version.parse().or(Err(Refusal::NotFound))?))
@@ -221,7 +220,7 @@ pub struct CloudKms {
 }
 
 impl CloudKms {
-    /// Starts one without keys.
+    /// Starts a mock without keys.
     #[must_use]
     pub fn start(service: Service) -> Self {
         let state = Arc::<Mutex<State>>::default();
@@ -240,12 +239,12 @@ impl CloudKms {
         }
     }
 
-    /// Its keys and faults. Requests wait while this is held.
+    /// Locks the mock's state. Requests block while the guard is held.
     pub fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
     }
 
-    /// Its URL.
+    /// The mock's base URL.
     #[must_use]
     pub fn url(&self) -> String {
         format!("http://{}", self.server.address)

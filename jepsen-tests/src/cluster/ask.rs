@@ -1,4 +1,4 @@
-//! Asking the nodes of a cluster: over HTTP, and on the command line.
+//! Sends requests to the nodes of a cluster, over HTTP or through command-line clients.
 
 use std::path::Path;
 
@@ -36,7 +36,7 @@ impl Cluster {
     pub fn mount_kv(&self, path: &str, seal_wrap: bool) {
         let body = json!({"type": "kv", "seal_wrap": seal_wrap});
         let answer = self.client(1).put(&format!("sys/mounts/{path}"), &body);
-        // With a warning where there is no HSM.
+        // Without an HSM, the status is 200 because the response has a warning.
         assert!(matches!(answer.status, 200 | 204), "{}", answer.text());
     }
 
@@ -46,7 +46,7 @@ impl Cluster {
         self.strongroom_stdin(number, args, "")
     }
 
-    /// As [`Cluster::strongroom`], with something on its standard input.
+    /// As [`Cluster::strongroom`], with `stdin` as the standard input.
     #[must_use]
     pub fn strongroom_stdin(&self, number: usize, args: &[&str], stdin: &str) -> Output {
         self.command(&self.binary, "STRONGROOM", number, args, stdin)
@@ -84,7 +84,7 @@ impl Cluster {
     }
 }
 
-/// A write through any node, for tests that only want something to be there.
+/// Writes a KV value through any node, for tests that only need some data.
 ///
 /// # Panics
 /// If it is not acknowledged.
@@ -93,10 +93,10 @@ pub fn write(client: &Client, path: &str, value: &str) {
     let _: Response = client.put(path, &json!({ "value": value })).expect(204);
 }
 
-/// What [`write()`] has written, `None` if there is nothing.
+/// Reads a value that [`write()`] stored. Returns `None` if there is none.
 ///
 /// # Panics
-/// If the answer is neither 200 nor 404.
+/// If the status is neither 200 nor 404.
 #[must_use]
 #[track_caller]
 pub fn read(client: &Client, path: &str) -> Option<String> {

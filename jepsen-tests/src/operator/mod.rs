@@ -81,9 +81,10 @@ fn sequence(plan: &Plan, seed: u64, operator: &mut Operator) -> Outcome {
     let mut procedures = plan.procedures.clone();
     if procedures.is_empty() {
         procedures.extend(Procedure::value_variants());
-        // More often than the others.
+        // Weight these procedures more heavily.
         procedures.extend([Procedure::ChangeKey, Procedure::Restore, Procedure::Restore]);
     }
+
     let mut random = StdRng::seed_from_u64(seed);
     let steps = (0..plan.steps).try_for_each(|number| {
         let procedure = *procedures.choose(&mut random).unwrap();
@@ -95,14 +96,16 @@ fn sequence(plan: &Plan, seed: u64, operator: &mut Operator) -> Outcome {
         Err(Failure::Stuck(why)) => format!("{why}\nthen, "),
         Err(Failure::Violation(_)) => return steps,
     };
+
     println!("seed {seed}: cold restart");
-    // Whatever does not come back now is lost.
+    // Any failure after the cold restart, even a timeout, counts as data loss.
     if let Err(Failure::Violation(why) | Failure::Stuck(why)) = operator.check_after_cold_restart()
     {
         return Err(Failure::Violation(format!(
             "{stuck}after a cold restart: {why}"
         )));
     }
+
     if let Some(key) = &operator.site.wrongly_released {
         let why =
             format!("may_destroy was true for {key}, which the configuration names as current");

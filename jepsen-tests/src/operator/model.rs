@@ -10,16 +10,16 @@ use super::{
 };
 use crate::client::Session;
 
-/// KV mounts, and the seal wrap mode that each has at first.
+/// KV mounts and their initial seal wrap modes.
 const MOUNTS: [(&str, Option<&str>); 4] = [
     ("plain", None),
     ("wrapped", Some("default")),
     ("direct", Some("direct")),
     ("uncached", Some("direct-uncached")),
 ];
-/// Secrets in each mount from the start: enough that a rewrap or a conversion is sometimes caught in progress.
+/// The initial number of secrets in each mount: enough that a rewrap or a conversion is sometimes caught in progress.
 const INITIAL: usize = 70;
-/// Changes at every step, so it tells which of two states the cluster is in.
+/// A secret that changes at every step, and so identifies which of two states the cluster is in.
 const MARKER: &str = "plain/marker";
 const PLAINTEXT: &str = "c3Ryb25ncm9vbQ==";
 
@@ -50,6 +50,7 @@ impl Model {
                 secrets.insert(path, value);
             }
         }
+
         let transit = json!({ "type": "transit" });
         let _ = client.put("sys/mounts/transit", &transit).expect(204);
         let encrypted = client.put("transit/encrypt/key", &json!({ "plaintext": PLAINTEXT }));
@@ -105,6 +106,7 @@ impl Model {
                     describe(Some(&response))
                 )))
             };
+
         for (path, value) in &self.secrets {
             expect("GET", path, None, "value", json!(value))?;
         }
@@ -116,6 +118,7 @@ impl Model {
                 .filter_map(|path| path.strip_prefix(&folder));
             expect("LIST", &folder, None, "keys", names.collect())?;
         }
+
         let body = json!({ "ciphertext": self.ciphertext });
         expect(
             "PUT",

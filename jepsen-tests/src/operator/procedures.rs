@@ -57,7 +57,7 @@ struct Snapshot {
 pub(super) struct Operator {
     pub(super) site: Site,
     pub(super) model: Model,
-    /// Seeded anew for each step, so that the timing of one step does not change the choices of the next.
+    /// Reseeded for each step, so that the timing of one step does not change the choices of the next.
     random: StdRng,
     snapshots: Vec<Snapshot>,
     bad_disk: usize,
@@ -79,7 +79,7 @@ impl Operator {
         }
     }
 
-    /// Writes some secrets, sometimes saves a snapshot, and carries out `procedure`.
+    /// Writes some secrets, sometimes saves a snapshot, and executes `procedure`.
     pub(super) fn step(&mut self, number: usize, procedure: Procedure, seed: u64) -> Outcome {
         self.random = StdRng::seed_from_u64(seed);
         let node = self.any_node();
@@ -88,6 +88,7 @@ impl Operator {
             self.snapshot()?;
             self.model.write(&mut self.site, node, 2 * number + 1)?;
         }
+
         match procedure {
             Procedure::Rotate => {
                 let path = ["sys/rotate", "sys/rotate/root"][self.random.random_range(0..2)];
@@ -109,6 +110,7 @@ impl Operator {
             }
             Procedure::BitFlip => self.bit_flip(),
         }?;
+
         self.site.destroy_keys(node);
         self.site.roll_out_removals()
     }
@@ -143,7 +145,7 @@ impl Operator {
         self.site.wait_healthy()
     }
 
-    /// Sends a request to the leader. One time in three, some node is killed while it is in flight, and the second result is true.
+    /// Sends a request to the leader. One time in three, kills a random node while the request is in flight. Returns the response and whether a node was killed.
     fn send_and_maybe_kill(
         &mut self,
         path: &str,
@@ -155,6 +157,7 @@ impl Operator {
         let client = self.site.cluster.client(leader);
         let client = client.with_timeout(Duration::from_secs(120));
         let path = format!("/v1/{path}");
+
         let response = thread::scope(|scope| {
             let request = scope.spawn(|| client.request_bytes("POST", path.as_bytes(), body).ok());
             if let Some(victim) = victim {
@@ -178,6 +181,7 @@ impl Operator {
             let asked = self.any_node();
             self.site.destroy_keys(asked);
         }
+
         if self.random.random_ratio(1, 3) {
             return Ok(());
         }
@@ -285,7 +289,9 @@ impl Operator {
         if self.is_migrating() {
             self.site.settle()?;
         }
-        let (node, site) = (self.any_node(), &mut self.site);
+
+        let node = self.any_node();
+        let site = &mut self.site;
         let base = if site.seals.enabled.is_empty() {
             "sys/rekey"
         } else {
@@ -304,6 +310,7 @@ impl Operator {
             put(action, json!({ "key": shares[0], "nonce": nonce }))?;
             put(action, json!({ "key": shares[1], "nonce": nonce }))
         };
+
         let attempt = || {
             let request =
                 json!({ "secret_shares": 2, "secret_threshold": 2, "require_verification": true });
@@ -313,6 +320,7 @@ impl Operator {
             enter("verify", &issued["verification_nonce"], &shares)?;
             Ok::<_, String>(shares)
         };
+
         match attempt() {
             Ok(shares) => site.shares.push(shares),
             Err(error) => {
@@ -353,11 +361,13 @@ impl Operator {
         let file = self.snapshots[which].file.clone();
         let (response, killed) =
             self.send_and_maybe_kill(&format!("sys/storage/raft/{action}"), &file)?;
+
         let snapshot = &self.snapshots[which];
         let status = response.as_ref().map(|response| response.status);
-        // Nodes may ask for the snapshot's shares before it is known whether it was restored.
+        // Nodes may need the snapshot's shares before the outcome of the restore is known.
         self.site.shares.insert(0, snapshot.shares.clone());
         self.site.wait_healthy()?;
+
         let is_restored = !self.model.is_current(&mut self.site)?;
         let outcome = describe(response.as_ref());
         let was_refused =
@@ -368,6 +378,7 @@ impl Operator {
                 "the data is {effect} after the response {outcome}"
             )));
         }
+
         if is_restored {
             self.model = snapshot.model.clone();
             self.site.shares.rotate_left(1);
@@ -382,6 +393,7 @@ impl Operator {
         } else {
             self.refused += 1;
         }
+
         let node = self.any_node();
         self.model.check(&mut self.site, node)
     }
@@ -402,13 +414,15 @@ impl Operator {
         let mut others = self.any_order().into_iter();
         let survivor = others.find(|node| *node != self.bad_disk).unwrap();
         println!("    node {survivor} survives");
-        // A linearizable read there: it has every acknowledged write.
+        // These linearizable reads ensure that the survivor has every acknowledged write.
         self.model.check(&mut self.site, survivor)?;
+
         for node in NODES.into_iter().filter(|node| *node != survivor) {
             self.site.stop(node, true);
             self.site.cluster.wipe(node);
         }
         self.site.stop(survivor, false);
+
         let cluster = &self.site.cluster;
         let address = cluster.cluster_socket(survivor).to_string();
         let peers =
@@ -423,19 +437,20 @@ impl Operator {
 
     fn bit_flip(&mut self) -> Outcome {
         let node = self.bad_disk;
-        let (stop, verify) = (self.random.random(), self.random.random());
+        let stop = self.random.random();
+        let verify = self.random.random();
         let (folder, file) = match self.random.random_range(0..8) {
             0 => ("raft", ".seg"),
             1 => ("state", "MANIFEST"),
             _ => ("state", ".sst"),
         };
+
         if self.random.random() {
-            let (leader, to) = (
-                self.site.leader()?,
-                json!({ "to": self.site.cluster.name(node) }),
-            );
+            let leader = self.site.leader()?;
+            let to = json!({ "to": self.site.cluster.name(node) });
             self.site.call(leader, "PUT", "sys/step-down", Some(&to));
         }
+
         if stop {
             self.site.stop(node, false);
         }
@@ -448,6 +463,7 @@ impl Operator {
         if folder == "raft" {
             self.site.damaged_log = Some(node);
         }
+
         if stop {
             self.site.spawn(node);
             self.site.wait_healthy()?;

@@ -1,4 +1,4 @@
-//! The seals that the operator has configured, and the stanzas that say so.
+//! The seals that the operator has configured, and their configuration stanzas.
 
 use crate::{cloud_kms::Service, cluster::NodeConfig, hsm::KEY_LABEL};
 
@@ -13,10 +13,10 @@ pub(super) enum Kind {
     Cloud,
 }
 
-/// The same on every node, except during a rolling restart.
+/// The seal configuration. It is the same on every node, except during a rolling restart.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Seals {
-    /// Empty: operators unseal the nodes.
+    /// The enabled seals. If empty, operators unseal the nodes.
     pub(super) enabled: Vec<Kind>,
     /// The seal that the cluster migrates from.
     pub(super) disabled: Option<Kind>,
@@ -96,7 +96,8 @@ impl Seals {
             return CLOUD.stanza(&self.cloud_url, &self.cloud_key, more);
         }
         let key = |which: &str, number: u8| {
-            let (id, key) = (static_id(number), format!("{number:02x}5a").repeat(16));
+            let id = static_id(number);
+            let key = format!("{number:02x}5a").repeat(16);
             format!("  {which}_key_id = \"{id}\"\n  {which}_key = \"{key}\"\n")
         };
         let previous = self.previous_key.map(|number| key("previous", number));

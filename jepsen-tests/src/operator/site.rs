@@ -1,4 +1,4 @@
-//! The cluster as its operator keeps it: starts nodes, enters shares where a node asks for them, and destroys keys as soon as allowed.
+//! Operates the cluster: starts nodes, enters shares when a node needs them, and destroys keys as soon as the server allows it.
 
 use std::{
     collections::BTreeSet,
@@ -15,7 +15,7 @@ use super::{
 use crate::{Cluster, Options, Response, cloud_kms::CloudKms, hsm::KEY_LABEL, logs, run};
 
 pub(super) const NODES: [usize; 3] = [1, 2, 3];
-/// For what takes a few seconds on an idle machine.
+/// The timeout for steps that take a few seconds on an idle machine.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(50);
 /// Frequent Raft snapshots and a short log, so that the state is in table files and a new node gets it from another node's files.
@@ -37,7 +37,7 @@ pub(super) struct Site {
     pub(super) wrongly_released: Option<String>,
     /// A node whose log was damaged. It may refuse to start, and is then replaced.
     pub(super) damaged_log: Option<usize>,
-    /// False without the handling of corruption. The workload must then fail by its effects, not by a refused verification.
+    /// False if corruption handling is disabled. The workload must then fail from the effects of the damage, not from a rejected verification request.
     pub(super) can_verify: bool,
 }
 
@@ -48,6 +48,7 @@ impl Site {
             nodes: NODES.len(),
             key_made_before: true,
         });
+
         let cloud = CloudKms::start(CLOUD);
         for node in NODES {
             cluster.configure(node, |config| {
@@ -58,6 +59,7 @@ impl Site {
             });
         }
         cluster.bring_up();
+
         Self {
             shares: vec![cluster.recovery_keys().to_vec()],
             cluster,
@@ -76,7 +78,7 @@ impl Site {
         }
     }
 
-    /// A request with the root token; `None` without a response.
+    /// Sends a request with the root token. Returns `None` if there is no response.
     pub(super) fn call(
         &self,
         node: usize,
@@ -88,7 +90,7 @@ impl Site {
         client.request(method, &format!("/v1/{path}"), body).ok()
     }
 
-    /// The body of a successful GET, or why there is none.
+    /// Returns the body of a successful GET, or a description of the failure.
     pub(super) fn get(&self, node: usize, path: &str) -> Result<Value, String> {
         match self.call(node, "GET", path, None) {
             Some(response) if response.status == 200 => Ok(response.json()),
@@ -99,7 +101,7 @@ impl Site {
         }
     }
 
-    /// Polls until `probe` succeeds, and attends to the nodes meanwhile. A timeout reports its last error.
+    /// Polls until `probe` succeeds, and calls [`Site::attend`] on each node between polls. A timeout reports the last error.
     pub(super) fn wait<T>(
         &mut self,
         what: &str,
@@ -121,7 +123,7 @@ impl Site {
         }
     }
 
-    /// Does what the node's status asks an operator for.
+    /// Performs any operator action that a node needs: replaces it if it rejects its damaged log, and enters shares.
     fn attend(&mut self, node: usize) -> Outcome {
         if !self.cluster.runs(node) {
             if self.damaged_log.take_if(|it| *it == node).is_none() {
@@ -144,7 +146,7 @@ impl Site {
         Ok(())
     }
 
-    /// The newest shares first: a node that was down during a rekey or a restore takes earlier ones once more.
+    /// Tries the newest shares first. A node that was down during a rekey or a restore needs earlier ones once more.
     fn enter_shares(&self, node: usize, migrate: bool) {
         let put = |body: Value| self.call(node, "PUT", "sys/unseal", Some(&body));
         for shares in self.shares.iter().rev() {
@@ -185,7 +187,7 @@ impl Site {
         if !kill && self.cluster.runs(node) {
             self.cluster.terminate(node);
         }
-        // This also gives it a fresh copy of the HSM.
+        // This also gives the node a fresh copy of the HSM token.
         self.cluster.kill9(node);
     }
 
@@ -202,7 +204,7 @@ impl Site {
         self.wait_healthy()
     }
 
-    /// Generates a key for the next configuration. Nodes see an HSM key from their next start on.
+    /// Generates a key for the next configuration. Nodes see a new HSM key from their next start.
     pub(super) fn generate_key(&mut self, kind: Kind) {
         self.generated_keys += 1;
         let number = self.generated_keys;
@@ -247,8 +249,7 @@ impl Site {
         Ok(keys.map(key).collect())
     }
 
-    /// Destroys every key that `node` says may be destroyed, also in the HSMs of running nodes. A key that only a `previous_key` or a
-    /// disabled stanza holds back is dropped from [`Site::seals`], for [`Site::roll_out_removals`].
+    /// Destroys every key that `node` reports as safe to destroy, including in the HSMs of running nodes. A key that is needed only by a `previous_key` or a disabled stanza is dropped from [`Site::seals`], for [`Site::roll_out_removals`].
     pub(super) fn destroy_keys(&mut self, node: usize) {
         for key in self.keys(node).unwrap_or_default() {
             if self.seals.uses(&key.kind, &key.label) {
@@ -264,12 +265,12 @@ impl Site {
         }
     }
 
-    /// A static key needs no more than to be left out of every later configuration.
+    /// Destroys an HSM or cloud key. A static key only has to be omitted from every later configuration.
     fn destroy(&mut self, key: &Key) {
         if key.kind == "pkcs11" {
             let golden = self.cluster.golden();
             golden.remove_key(&key.label);
-            // HSMs do not change at once: every second key stays in the leader's until that node restarts.
+            // HSM replicas do not change at the same time: every second key stays in the leader's HSM until that node restarts.
             let late = self.cluster.find_leader();
             let late = late.filter(|_| self.destroyed.is_multiple_of(2));
             for node in NODES.into_iter().filter(|node| Some(*node) != late) {
@@ -319,7 +320,7 @@ impl Site {
         })
     }
 
-    /// Does what `waits_for` asks of an operator. The caller polls, so a request that fails is sent again.
+    /// Switches to envelope mode if the rewrap's `waits_for` requires it. The caller polls, so a failed request is retried.
     pub(super) fn leave_direct_mode_if_asked(&self) {
         let status = self.get(1, "sys/sealwrap/rewrap").unwrap_or_default();
         let waits_for = status["data"]["waits_for"].as_str().unwrap_or_default();
@@ -336,14 +337,15 @@ impl Site {
         }
     }
 
-    /// Has the running nodes forget the static keys and disabled seals that were dropped from their configuration.
+    /// Makes the running nodes drop the static keys and disabled seals that were removed from their configuration.
     pub(super) fn roll_out_removals(&mut self) -> Outcome {
-        // No node is still reading its configuration.
+        // Wait until no node is still reading its configuration.
         self.wait_healthy()?;
         for node in NODES {
             let file = self.cluster.config_file(node);
             let read = || std::fs::read_to_string(&file).expect("a node's configuration");
-            let (before, seals) = (read(), &self.seals);
+            let before = read();
+            let seals = &self.seals;
             self.cluster.configure(node, |config| seals.apply(config));
             if read() != before {
                 self.epoch += 1;
@@ -362,7 +364,7 @@ pub(super) struct Key {
     pub(super) label: String,
     pub(super) is_active: bool,
     may_destroy: bool,
-    /// Nothing needs it but a `previous_key` or a disabled stanza.
+    /// Whether only a `previous_key` or a disabled stanza still needs the key.
     is_only_configured: bool,
     reasons: String,
 }

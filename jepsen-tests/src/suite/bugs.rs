@@ -1,4 +1,4 @@
-//! The bugs that can be planted: in the server's surroundings, or between a client and the cluster.
+//! The bugs that can be planted, either in the server's environment or between a client and the cluster.
 
 use std::collections::HashMap;
 
@@ -7,35 +7,35 @@ use serde_json::json;
 use super::request::Request;
 use crate::{RequestError, Response};
 
-/// What makes the real server wrong.
+/// A change of the environment that makes the real server misbehave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ServerBug {
-    /// Its syncs do nothing. `kill -9` cannot find that: the kernel writes what a dead process has left.
+    /// Syncs do nothing. `kill -9` cannot reveal that, because the kernel still writes a dead process's data.
     NoSyncs,
-    /// It reads without asking the leader, as it does for clients that allow it.
+    /// Nodes serve reads without contacting the leader, as they do for clients that allow stale reads.
     LocalReads,
 }
 
-/// What happens to every second operation of one kind.
+/// A bug that affects every second operation of one kind.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Bug {
-    /// Acknowledged, and not carried out.
+    /// The request is acknowledged but not executed.
     Dropped,
-    /// Answered as the same request was before.
+    /// The request gets the response of an earlier identical request.
     Cached,
-    /// Carried out twice.
+    /// The request is executed twice.
     Repeated,
-    /// Carried out, and said to be refused.
+    /// The request is executed but reported as rejected.
     Denied,
-    /// Carried out whatever its check-and-set says.
+    /// The request is executed regardless of its check-and-set version.
     Unconditional,
-    /// Carried out with another key.
+    /// The request is executed with another key.
     Misrouted,
-    /// Its lease does not end when it should.
+    /// The request's lease does not expire when it should.
     Immortal,
 }
 
-/// Stands between a client and the cluster.
+/// Intercepts a client's requests to simulate a [`Bug`].
 pub(super) struct Saboteur {
     f: &'static str,
     bug: Bug,
@@ -64,6 +64,7 @@ impl Saboteur {
         if f != self.f || !self.strikes {
             return send(&request);
         }
+
         let empty = |status| Response {
             status,
             headers: Vec::new(),

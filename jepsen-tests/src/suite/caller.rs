@@ -1,8 +1,8 @@
-//! A client that records what it asked, when, and what came of it.
+//! A client that records each request with its times and its outcome.
 //!
 //! Invariants
-//! - An operation has *failed* only if it cannot have taken effect: it was not sent, or it was refused with a 4xx.
-//! - All times are of one monotonic clock, read before the first byte is sent and after the last one has come.
+//! - An operation has *failed* only if it cannot have taken effect: it was not sent, or it was rejected with a 4xx.
+//! - All times come from one monotonic clock, read before the first byte is sent and after the last byte is received.
 
 use std::{
     fmt,
@@ -16,27 +16,27 @@ use serde_json::Value;
 use super::{bugs::Saboteur, request::Request};
 use crate::client::{Client, RequestError, Response, Session};
 
-/// What is known of an operation.
+/// The outcome of an operation, as far as the client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// It has an answer that the workload understands.
+    /// The operation got a response that the workload understands.
     Ok,
     Failed,
-    /// It may take effect at any later time, or never.
+    /// The operation may take effect at any later time, or never.
     Unknown,
 }
 
 /// One operation.
 #[derive(Clone, Debug)]
 pub(super) struct Event {
-    /// Who was asked; 0 is the load balancer.
+    /// The node that received the request; 0 is the load balancer.
     pub(super) node: usize,
-    /// The function, in Jepsen's word: "read", "revoke".
+    /// The operation's name, such as "read" or "revoke". Jepsen calls it the function.
     pub(super) f: &'static str,
-    /// Operations on different keys are checked apart.
+    /// Operations on different keys are checked independently.
     pub(super) key: u64,
     pub(super) input: u64,
-    /// Each workload says what this holds; empty unless the outcome is `Ok`.
+    /// The result, in a format that each workload defines. Empty unless the outcome is `Ok`.
     pub(super) output: Vec<u64>,
     /// Nanoseconds from the start of the run.
     pub(super) start: u64,
@@ -50,12 +50,12 @@ impl Event {
         self.f == f && self.outcome == Outcome::Ok
     }
 
-    /// Whether it had ended when `other` began.
+    /// Whether this operation ended before `other` began.
     pub(super) fn precedes(&self, other: &Self) -> bool {
         self.end < other.start
     }
 
-    /// Whether `other` can have seen its effect.
+    /// Whether `other` may have observed the effect of this operation.
     pub(super) fn may_affect(&self, other: &Self) -> bool {
         self.outcome != Outcome::Failed && !other.precedes(self)
     }
@@ -73,7 +73,8 @@ impl fmt::Display for Event {
             error,
             ..
         } = self;
-        let (start, end) = (seconds(self.start), seconds(self.end));
+        let start = seconds(self.start);
+        let end = seconds(self.end);
         write!(
             to,
             "{start:.4} to {end:.4} s, node {node}, key {key}: {f}({input}) {outcome:?} {output:?} {error}"
@@ -99,7 +100,7 @@ impl Journal {
         }
     }
 
-    /// An empty one with the same clock.
+    /// Creates an empty journal with the same clock.
     pub(super) fn sibling(&self) -> Self {
         Self {
             began: self.began,
@@ -115,7 +116,7 @@ impl Journal {
         self.events.lock().unwrap()
     }
 
-    /// Successful operations that began after `since`.
+    /// The number of successful operations that began after `since`.
     pub(super) fn served(&self, since: u64) -> usize {
         let events = self.events();
         let recent = events.iter().rev().take_while(|event| event.end > since);
@@ -152,7 +153,7 @@ impl<'a> Caller<'a> {
         self.random.random_range(0..limit)
     }
 
-    /// Sends `request` once and records it. `output` reads status and body; if it understands them, the body is given.
+    /// Sends `request` once and records it. `output` parses the status and body. If it returns `Some`, the operation succeeded and the body is returned.
     pub(super) fn call(
         &mut self,
         (f, key, input): (&'static str, u64, u64),
@@ -161,6 +162,7 @@ impl<'a> Caller<'a> {
     ) -> Option<Value> {
         let start = self.journal.now();
         let answer = self.send(f, request);
+
         let body = answer.as_ref().map_or(Value::Null, Response::json);
         let output = answer
             .as_ref()
@@ -183,7 +185,9 @@ impl<'a> Caller<'a> {
             Err(error @ RequestError::NotSent(_)) => (Outcome::Failed, error.to_string()),
             Err(error @ RequestError::Unknown(_)) => (Outcome::Unknown, error.to_string()),
         };
-        let (node, output) = (self.node, output.unwrap_or_default());
+
+        let node = self.node;
+        let output = output.unwrap_or_default();
         let mut events = self.journal.events();
         events.push(Event {
             node,
@@ -199,7 +203,7 @@ impl<'a> Caller<'a> {
         (outcome == Outcome::Ok).then_some(body)
     }
 
-    /// Records what was seen elsewhere than in the cluster.
+    /// Records an observation that was made outside the cluster.
     pub(super) fn note(&self, f: &'static str, key: u64, output: u64) {
         let mut events = self.journal.events();
         let now = self.journal.now();
@@ -239,7 +243,7 @@ impl<'a> Caller<'a> {
     }
 }
 
-/// For [`Caller::call`]: success, with nothing to record.
+/// An `output` for [`Caller::call`] that accepts 200 and 204 and records no values.
 pub(super) fn done(status: u16, _: &Value) -> Option<Vec<u64>> {
     matches!(status, 200 | 204).then(Vec::new)
 }

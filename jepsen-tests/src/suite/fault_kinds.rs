@@ -1,6 +1,6 @@
 //! The faults that a run can choose from.
 
-/// The farthest that a clock is off, minutes.
+/// The maximum clock skew in minutes.
 pub(super) const MAX_SKEW: i8 = 60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]

@@ -1,9 +1,9 @@
-//! The nemesis: in each round one fault, sometimes a second on top of it, then back to health.
+//! The nemesis. Each round injects one fault, sometimes adds a second, and then heals the cluster.
 //!
 //! Invariants
-//! - Every fault has its turn before any comes again, and so has every variant of a fault.
-//! - Data are destroyed on one node at a time, and only in a healthy cluster: Raft promises no more.
-//! - A fault that leaves a quorum lasts until clients were served in spite of it.
+//! - Every fault is injected before any is repeated. The same holds for the variants of a fault.
+//! - Data is destroyed on one node at a time, and only in a healthy cluster, because Raft guarantees no more.
+//! - A fault that leaves a quorum lasts until clients have been served despite it.
 
 use std::{
     collections::BTreeMap,
@@ -31,10 +31,10 @@ use super::{
 };
 use crate::{bit_flip::flip_a_bit, disk, machine::wait_for, network::Partition, verdict::Window};
 
-/// Those that can come on top of any other.
+/// The faults that can be added on top of any other.
 const SECOND: [Fault; 4] = [Fault::Kill, Fault::Pause, Fault::Partition, Fault::Clock];
 
-/// What was done, and whether clients must be served in spite of it.
+/// A description of the injected fault, and whether clients must be served despite it.
 type Done = (String, bool);
 
 pub(super) struct Nemesis<'a> {
@@ -43,7 +43,7 @@ pub(super) struct Nemesis<'a> {
     workloads: &'a [Running],
     clock: &'a Journal,
     random: StdRng,
-    /// How often each fault has come.
+    /// How often each fault has been injected.
     turns: BTreeMap<Fault, u64>,
     /// The members at the start of the round, the leader first.
     nodes: Vec<usize>,
@@ -67,15 +67,16 @@ impl<'a> Nemesis<'a> {
         }
     }
 
-    /// Goes on until the time is over and each of `faults` has come.
+    /// Runs rounds until the planned time has elapsed and each of `faults` has been injected.
     pub(super) fn run(&mut self, faults: &[Fault], windows: &mut Vec<Window>) {
         let mut deck = faults.to_vec();
-        // These have the most variants, and are what consensus is for.
+        // These faults come twice: they have the most variants and are what consensus exists for.
         deck.extend(
             faults
                 .iter()
                 .filter(|fault| matches!(fault, Fault::Partition | Fault::Power | Fault::Kill)),
         );
+
         let began = Instant::now();
         self.wait_for_every_workload(10);
         while windows.len() < deck.len() || began.elapsed() < self.plan.time {
@@ -86,7 +87,8 @@ impl<'a> Nemesis<'a> {
             let second = Some(self.pick(&SECOND)).filter(|second| {
                 self.random.random_bool(0.4) && *second != deck[at] && faults.contains(second)
             });
-            // Before it begins: the report shows a round that never ended, too.
+
+            // Record the window first, so that the report also shows a round that never ends.
             windows.push(Window {
                 what: name(&deck[at]),
                 start: self.clock.now(),
@@ -96,6 +98,7 @@ impl<'a> Nemesis<'a> {
             let dealt = windows.len() as f64 / deck.len() as f64;
             let window = windows.last_mut().unwrap();
             self.round(deck[at], second, window);
+
             let served = self
                 .workloads
                 .iter()
@@ -121,6 +124,7 @@ impl<'a> Nemesis<'a> {
         self.nodes = self.bed.members();
         self.nodes.shuffle(&mut self.random);
         self.nodes.sort_by_key(|node| *node != leader);
+
         let (what, quorum) = self.inject(fault);
         window.what = format!("{}: {what} (leader {leader})", name(&fault));
         if fault == Fault::Partition {
@@ -133,15 +137,17 @@ impl<'a> Nemesis<'a> {
         if let Some(second) = second {
             window.what += &format!(" + {}: {}", name(&second), self.inject(second).0);
         }
+
         self.rest(0..1000);
         if window.quorum {
             self.wait_for_service();
         }
+
         self.bed.heal();
         window.end = self.clock.now();
         self.wait_for_every_workload(4);
         if !self.bed.excused.is_empty() {
-            // It has outlived the trouble with its disk, unless these writes have shown otherwise.
+            // The node has survived its disk fault, unless the writes above made it exit. Heal again for that case.
             self.bed.heal();
             self.bed.excused.clear();
         }
@@ -149,9 +155,10 @@ impl<'a> Nemesis<'a> {
 
     fn inject(&mut self, fault: Fault) -> Done {
         *self.turns.entry(fault).or_default() += 1;
-        // The leader more often than any other.
+        // Pick the leader half of the time.
         let node = self.nodes[self.random.random_range(0..2)];
         let one = format!("node {node}");
+
         match fault {
             Fault::Kill => {
                 let (nodes, quorum) = self.some(fault, node);
@@ -194,7 +201,7 @@ impl<'a> Nemesis<'a> {
             Fault::SealKey => self.seal_key(),
             Fault::Replace => self.replace(),
             Fault::DiskFull => {
-                // Nothing; less than half of the reserve; less than the reserve.
+                // MiB left free: none, less than half of the reserve, or less than the reserve.
                 let free = self.variant(fault, &[0, 16, 48]);
                 self.bed.excused.insert(node);
                 self.bed.disk(node).fill(free << 20);
@@ -216,8 +223,9 @@ impl<'a> Nemesis<'a> {
     }
 
     fn partition(&mut self) -> Done {
-        let (count, all) = (self.nodes.len(), &self.nodes);
-        // Made for places in `nodes`, where 1 is the leader.
+        let count = self.nodes.len();
+        let all = &self.nodes;
+        // The shapes refer to positions in `nodes`, where 1 is the leader.
         let split = |places: Range<usize>| Partition::split("", &places.collect::<Vec<_>>(), count);
         let mut shapes = vec![
             (
@@ -244,6 +252,7 @@ impl<'a> Nemesis<'a> {
         if count > 3 {
             shapes.push((format!("a ring {all:?}"), Partition::ring(count)));
         }
+
         let (name, shape) = self.variant(Fault::Partition, &shapes);
         let cut = shape
             .cut
@@ -262,13 +271,15 @@ impl<'a> Nemesis<'a> {
             &["cut", "away", "hang C_Decrypt", "delay 100 all"],
         );
         let (nodes, _) = self.some(Fault::Hsm, node);
-        // A node that runs has its data keys, and hardly needs the HSM: one starts, or there are new keys.
+
+        // A running node has its data keys and rarely needs the HSM, so force a restart or a key rotation.
         let restarts = self.random.random_bool(0.5);
         if restarts {
             self.bed.kill(node);
         } else {
             self.bed.put("sys/rotate", &json!({}));
         }
+
         for node in &nodes {
             match order {
                 "away" => self.bed.cluster.token(*node).take_away(),
@@ -279,6 +290,7 @@ impl<'a> Nemesis<'a> {
             self.bed.cluster.spawn(node);
             self.bed.excused.remove(&node);
         }
+
         self.rest(1500..3000);
         let during = if restarts {
             format!("a start of node {node}")
@@ -315,6 +327,7 @@ impl<'a> Nemesis<'a> {
             .cluster
             .golden()
             .make_key(&label, &format!("{turn:08x}"));
+
         for node in 1..=self.bed.cluster.len() {
             self.bed
                 .cluster
@@ -324,6 +337,7 @@ impl<'a> Nemesis<'a> {
             self.bed.terminate(node);
             self.bed.heal();
         }
+
         let client = self.bed.client(self.nodes[0]);
         wait_for("the new seal key to take over", PATIENCE, || {
             self.wait_for_service();
@@ -349,7 +363,7 @@ impl<'a> Nemesis<'a> {
             self.bed.settle(&[&self.nodes[..], &[new]].concat());
             self.bed.spare.store(old, Ordering::Relaxed);
             self.nodes[at] = new;
-            // While it still runs, and perhaps leads.
+            // Remove the old node while it is still running, and possibly the leader.
             let request = json!({"server_id": self.bed.cluster.name(old)});
             self.bed.put("sys/storage/raft/remove-peer", &request);
             self.bed.settle(&self.nodes);
@@ -358,17 +372,18 @@ impl<'a> Nemesis<'a> {
         (format!("machines {before:?} by {:?}", self.nodes), true)
     }
 
-    /// The node may refuse to start, end later, or go on; it must not answer wrongly, nor spread the damage as leader.
+    /// Flips a bit in a node's files. The node may refuse to start, exit later, or continue. It must not return wrong data, or spread the damage as leader.
     fn bit_flip(&mut self, node: usize) -> Done {
         self.bed.kill(node);
         let data = self.bed.cluster.data_dir(node);
         let wanted = self.variant(Fault::BitFlip, &[".seg", ".sst", "MANIFEST", ""]);
-        // What is on the disk must not decide which faults come later.
+        // Use a separate generator, so that the disk's contents do not affect later faults.
         let place = flip_a_bit(
             &data,
             wanted,
             &mut StdRng::seed_from_u64(self.random.random()),
         );
+
         self.bed.cluster.spawn(node);
         let deadline = Instant::now() + Duration::from_secs(10);
         let fate = wait_for("the damaged node", PATIENCE, || {
@@ -380,13 +395,15 @@ impl<'a> Nemesis<'a> {
                 (Instant::now() > deadline).then_some("it does not serve")
             }
         });
+
         let mut what = format!("node {node}, {place}: {fate}");
         if self.bed.serves(node) {
             let to = json!({"to": self.bed.cluster.name(node)});
             what += &format!(", {}", self.ask(node, "sys/step-down", &to));
             thread::sleep(Duration::from_secs(2));
         }
-        // Damage that nobody has noticed must not add up over the rounds.
+
+        // Wipe the node so that undetected damage does not accumulate over rounds.
         self.bed.wipe(node);
         (what, true)
     }
@@ -397,8 +414,7 @@ impl<'a> Nemesis<'a> {
             (nodes, quorum) = (self.nodes.clone(), false);
             self.skip_syncs();
         }
-        // A sync that is in flight while ext4 goes down may succeed although nothing was kept: its caller must not get
-        // to act on that.
+        // Freeze the nodes first. A sync that is in flight while ext4 shuts down may succeed although nothing was stored, and its caller must not act on that.
         nodes.iter().for_each(|node| self.bed.cluster.freeze(*node));
         disk::power_off(
             &nodes
@@ -414,7 +430,7 @@ impl<'a> Nemesis<'a> {
         (format!("nodes {nodes:?}"), quorum)
     }
 
-    /// From one moment on for all, so that they come back as a cluster that looks healthy: only the history can tell.
+    /// Disables syncs on all nodes at the same moment, so that they restart as a cluster that looks healthy. Only the history reveals the loss.
     fn skip_syncs(&self) {
         self.nodes
             .iter()
@@ -429,7 +445,7 @@ impl<'a> Nemesis<'a> {
         self.wait_for_every_workload(30);
     }
 
-    /// A write that may well be refused; says what came of it.
+    /// Sends a write that may be rejected, and describes its outcome.
     fn ask(&self, node: usize, path: &str, body: &Value) -> String {
         match self
             .bed
@@ -462,7 +478,7 @@ impl<'a> Nemesis<'a> {
         }
     }
 
-    /// All, a minority or a majority, with `first` in it; and whether the rest is a quorum.
+    /// Selects all nodes, a minority or a majority, including `first`. Also returns whether the remaining nodes form a quorum.
     fn some(&self, fault: Fault, first: usize) -> (Vec<usize>, bool) {
         let all = self.nodes.len();
         let count = self.variant(fault, &[all, all / 2, all / 2 + 1]);
@@ -475,7 +491,7 @@ impl<'a> Nemesis<'a> {
         (nodes.take(count).collect(), count <= all / 2)
     }
 
-    /// The one whose turn it is; the seed says which is first.
+    /// Selects the variant for this turn of `fault`, round-robin. The seed determines the first.
     fn variant<T: Clone>(&self, fault: Fault, variants: &[T]) -> T {
         let turn = self.plan.seed.wrapping_add(self.turns[&fault] - 1);
         variants[(turn % variants.len() as u64) as usize].clone()

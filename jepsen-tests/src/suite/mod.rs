@@ -1,11 +1,10 @@
-//! `jepsen-tests run`: workloads and faults at the same time, then the checkers and a report.
+//! `jepsen-tests run`: runs workloads and faults concurrently, then runs the checkers and writes a report.
 //!
 //! In: a [`Plan`]. Out: a [`Report`], and a directory with its HTML form, the history and the nodes' logs.
 //!
 //! Invariants
-//! - No verdict depends on speed. The run waits, at most [`PATIENCE`] each time, until enough has happened: on a slow
-//!   machine it takes longer.
-//! - A run that breaks off is still checked and reported, and is never valid.
+//! - No verdict depends on speed. The run waits for enough operations, at most [`PATIENCE`] each time, so it only takes longer on a slow machine.
+//! - An aborted run is still checked and reported, and is never valid.
 
 mod bugs;
 mod caller;
@@ -41,7 +40,7 @@ use self::{
 pub use self::{planted::all_are_found, report::Report};
 use crate::machine::wait_for;
 
-/// What takes a second or two is given up after this long.
+/// The timeout for steps that normally take a second or two.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// What to run.
@@ -73,7 +72,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The command that runs it again.
+    /// The command line that repeats this run.
     fn command(&self) -> String {
         fn list(option: &str, values: &[impl ValueEnum]) -> String {
             let names: Vec<_> = values.iter().map(name).collect();
@@ -95,7 +94,7 @@ impl Plan {
     }
 }
 
-/// Carries out `plan`, printing its progress and its result.
+/// Executes `plan`, printing its progress and its result.
 ///
 /// # Panics
 /// If the cluster cannot be set up, or the report cannot be written.
@@ -110,6 +109,7 @@ pub fn run(plan: &Plan) -> Report {
         .into_iter()
         .map(|kind| Running::set_up(kind, name(&kind), &bed, journal.sibling()))
         .collect();
+
     let stop = AtomicBool::new(false);
     let ended = thread::scope(|scope| {
         start_clients(scope, plan, &bed, &workloads, &stop);
@@ -123,6 +123,7 @@ pub fn run(plan: &Plan) -> Report {
         stop.store(true, Ordering::Relaxed);
         ended
     });
+
     let ended = ended.and_then(|()| {
         attempt(|| {
             println!("final reads through every node");
@@ -132,12 +133,12 @@ pub fn run(plan: &Plan) -> Report {
             bed.note_crashes();
         })
     });
+
     report.conclude(&bed, &workloads, ended.err());
     report
 }
 
-/// Clients of every workload, at every machine and at the load balancer. Those of one workload act at nearly the same moments,
-/// so that they meet at low rates too.
+/// Starts clients of every workload for every machine and for the load balancer. The clients of one workload act at nearly the same moments, so that their requests overlap even at low rates.
 fn start_clients<'a>(
     scope: &'a thread::Scope<'a, '_>,
     plan: &Plan,
@@ -148,15 +149,17 @@ fn start_clients<'a>(
     let mut roles = Vec::new();
     for (workload, at) in workloads.iter().zip(0..) {
         roles.push((workload, at, false));
-        // At a node that is cut off the others soon wait for a write, and would not see what it answers to reads.
+        // Add read-only clients. At a partitioned node the others soon block on a write, and would not observe its responses to reads.
         roles.extend(workload.has_readers.then_some((workload, at, true)));
     }
+
     let period = Duration::from_secs((roles.len() * (plan.nodes + 1)) as u64) / plan.rate;
     let mut seed = plan.seed;
     for (workload, at, only_reads) in roles {
         let phase = period * at / workloads.len() as u32;
         for node in 0..=bed.cluster.len() {
-            let (mut client, spare) = (bed.client(node), bed.spare.clone());
+            let mut client = bed.client(node);
+            let spare = bed.spare.clone();
             if only_reads && plan.bug == Some(bugs::ServerBug::LocalReads) {
                 client = client.with_header("X-Strongroom-Consistency", "stale");
             }
@@ -186,7 +189,7 @@ fn wait_for_tick(caller: &mut Caller<'_>, period: Duration, phase: Duration) {
     thread::sleep(period - past + jitter.min(period / 2));
 }
 
-/// The harness gives up by a panic; this gives its text.
+/// Runs `part`. The harness aborts by panicking, so a panic's message is returned as the error.
 fn attempt(part: impl FnOnce()) -> Result<(), String> {
     panic::catch_unwind(AssertUnwindSafe(part)).map_err(|why| {
         why.downcast::<String>()
@@ -194,7 +197,7 @@ fn attempt(part: impl FnOnce()) -> Result<(), String> {
     })
 }
 
-/// Those that were named, each once; all if none was.
+/// The named values without duplicates, or all values if none is named.
 fn chosen<T: ValueEnum + PartialEq>(named: &[T]) -> Vec<T> {
     let all = T::value_variants().iter();
     all.filter(|one| named.is_empty() || named.contains(one))

@@ -1,7 +1,6 @@
 //! `jepsen-tests planted`: bugs that the checkers must find. None of them is in the server's code.
 //!
-//! Most sit between a workload and a real cluster, and make that look like a server with the bug. One seeded client does a
-//! fixed number of steps, so speed plays no part. Two more show only under a fault, and so test the nemesis too.
+//! Most are injected between a workload and a real cluster, so that the cluster appears to have the bug. One seeded client runs a fixed number of steps, so speed is irrelevant. Two more bugs appear only under a fault, and therefore also test the nemesis.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -15,7 +14,7 @@ use super::{
     workloads::{Anomaly, Kind, Running},
 };
 
-/// Steps within which a bug must be found.
+/// The number of steps within which a bug must be found.
 const STEPS: usize = 1000;
 
 #[rustfmt::skip]
@@ -39,11 +38,11 @@ const BUGS: [(Kind, &str, Bug, Anomaly); 20] = [
     (Kind::Unwrap,   "unwrap",  Bug::Repeated,      Anomaly::Lost),
     (Kind::Transit,  "rotate",  Bug::Repeated,      Anomaly::AppliedTwice),
     (Kind::Transit,  "decrypt", Bug::Misrouted,     Anomaly::Lost),
-    // Last: it sets the clocks ahead.
+    // This must be last, because it sets the clocks ahead.
     (Kind::Expiry,   "issue",   Bug::Immortal,      Anomaly::Leaked),
 ];
 
-/// Plants every bug, prints what was found, and says whether all were.
+/// Plants every bug, prints the results, and returns whether all were found.
 #[must_use]
 pub fn all_are_found(out: Option<PathBuf>) -> bool {
     let bed = Testbed::start(3, &[]);
@@ -70,6 +69,7 @@ pub fn all_are_found(out: Option<PathBuf>) -> bool {
         results.push((found, format!("{}: {f} {bug:?}, as {anomaly}", name(&kind))));
     }
     drop(bed);
+
     for (bug, fault) in [
         (ServerBug::NoSyncs, Fault::Power),
         (ServerBug::LocalReads, Fault::Partition),
@@ -79,7 +79,7 @@ pub fn all_are_found(out: Option<PathBuf>) -> bool {
             workload: vec![Kind::Register, Kind::Set],
             nemesis: vec![fault],
             time: Duration::ZERO,
-            // The first partition cuts off a follower, so that writes go on.
+            // With this seed the first partition cuts off a follower, so that writes continue.
             seed: 4,
             nodes: 3,
             rate: 200,
@@ -87,11 +87,12 @@ pub fn all_are_found(out: Option<PathBuf>) -> bool {
             bug: Some(bug),
         };
         results.push((
-            // A bug need not show in one round: a file system also writes back by itself.
+            // One run may miss the bug, because a file system also writes back on its own.
             (0..3).any(|_| super::run(&plan).violations() > 0),
             format!("{bug:?} under {}", name(&fault)),
         ));
     }
+
     for (found, what) in &results {
         println!("{}  {what}", if *found { "found " } else { "MISSED" });
     }

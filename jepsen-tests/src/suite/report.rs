@@ -1,4 +1,4 @@
-//! What a run has shown: on the terminal, as one HTML page without scripts, and as a history in JSON lines.
+//! Reports the result of a run: on the terminal, as one HTML page without scripts, and as a history in JSON lines.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,9 +21,9 @@ use super::{
 use crate::{logs, verdict::Window};
 
 const OUTCOMES: [Outcome; 3] = [Outcome::Ok, Outcome::Unknown, Outcome::Failed];
-/// Findings, and kinds of errors, on the page.
+/// The maximum number of findings, and of distinct errors, on the page.
 const SHOWN: usize = 50;
-// The timeline, in pixels: left of the lanes, a bar's width, a lane of a fault, a lane of a node.
+// Timeline dimensions in pixels: the left margin, a bar's width, and the heights of a fault's lane and a node's lane.
 const MARGIN: u64 = 80;
 const BAR: u64 = 4;
 const THIN: usize = 16;
@@ -35,7 +35,7 @@ pub struct Report {
     dir: PathBuf,
     pub(super) faults: Vec<Window>,
     histories: Vec<(String, Vec<Event>)>,
-    /// With the name of the workload.
+    /// Each finding with the name of its workload.
     findings: Vec<(String, Finding)>,
 }
 
@@ -46,7 +46,7 @@ impl Report {
         self.verdict().0.into()
     }
 
-    /// Makes the directory: a mistake there must not show only after an hour.
+    /// Creates the report directory up front, so that a bad path fails before a long run.
     pub(super) fn new(plan: &Plan) -> Self {
         let temporary = || {
             TempDir::with_prefix("strongroom-jepsen-")
@@ -82,6 +82,7 @@ impl Report {
                 },
             ))
         };
+
         for crash in &bed.crashes {
             note(Anomaly::Crash, crash.clone());
         }
@@ -100,6 +101,7 @@ impl Report {
             let last = self.faults.last().map_or("none", |fault| &fault.what);
             note(Anomaly::Undecided, format!("{why}\nlast fault: {last}"));
         }
+
         for workload in workloads {
             self.findings.extend(
                 workload
@@ -112,6 +114,7 @@ impl Report {
                 std::mem::take(&mut workload.journal.events()),
             ));
         }
+
         self.print();
         self.write(bed)
             .unwrap_or_else(|error| panic!("writing to {}: {error}", self.dir.display()));
@@ -129,7 +132,7 @@ impl Report {
             .count()
     }
 
-    /// Exit code, word, and class on the page.
+    /// The exit code, the verdict's text, and its CSS class.
     fn verdict(&self) -> (u8, &'static str, &'static str) {
         match (self.violations(), self.findings.len()) {
             (0, 0) => (0, "Valid", "Ok"),
@@ -145,8 +148,9 @@ impl Report {
     fn summary(&self) -> String {
         let [lost, twice, panics] = [Anomaly::Lost, Anomaly::AppliedTwice, Anomaly::Panic]
             .map(|anomaly| self.count(anomaly));
-        let (operations, rounds, violations) =
-            (self.events().count(), self.faults.len(), self.violations());
+        let operations = self.events().count();
+        let rounds = self.faults.len();
+        let violations = self.violations();
         format!(
             "{operations} operations, {rounds} rounds of faults: {violations} violations, {lost} lost, {twice} applied twice, {panics} panics"
         )
@@ -174,6 +178,7 @@ impl Report {
                 bed.cluster.log_text(node),
             )?;
         }
+
         let mut file = BufWriter::new(File::create(self.dir.join("history.jsonl"))?);
         for (name, events) in &self.histories {
             for event in events {
@@ -186,13 +191,14 @@ impl Report {
             }
         }
         file.flush()?;
+
         fs::write(
             self.dir.join("report.html"),
             self.page(bed.cluster.len()).into_string(),
         )
     }
 
-    /// What clients were told instead of an answer, the most frequent first.
+    /// The errors that clients saw and their counts, the most frequent first.
     fn errors(&self) -> Vec<(&str, usize)> {
         let mut errors = BTreeMap::new();
         for event in self.events().filter(|event| event.outcome != Outcome::Ok) {
@@ -271,13 +277,14 @@ impl Report {
 
     fn timeline(&self, nodes: usize) -> Markup {
         let end = self.events().map(|event| event.end).max().unwrap_or(1);
-        // Nanoseconds of a bar: a long run scrolls.
+        // Nanoseconds per bar. The cap makes the timeline of a long run scroll.
         let step = (end / 240)
             .next_multiple_of(100_000_000)
             .clamp(1, 2_000_000_000);
         let x = |time: u64| MARGIN + time.min(end) * BAR / step;
         let lanes: BTreeSet<_> = self.faults.iter().flat_map(kinds).collect();
         let base = |node: usize| lanes.len() * THIN + (node + 1) * TALL;
+
         let mut bars: BTreeMap<(usize, u64), [usize; 3]> = BTreeMap::new();
         for event in self.events() {
             let place = OUTCOMES
@@ -286,10 +293,12 @@ impl Report {
                 .unwrap();
             bars.entry((event.node, event.end / step)).or_default()[place] += 1;
         }
-        // The final reads come at full speed, and must not flatten the rest.
+
+        // Scale to the 90th percentile, because the final reads run at full speed and would flatten the other bars.
         let mut totals: Vec<usize> = bars.values().map(|bar| bar.iter().sum()).collect();
         totals.sort_unstable();
         let full = totals.get(totals.len() * 9 / 10).copied().unwrap_or(1);
+
         html! {
             svg role="img" aria-label="Faults and operations over time" width=(x(end) + 30) height=(base(nodes) + 20) {
                 @for fault in &self.faults {

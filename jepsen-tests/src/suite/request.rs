@@ -2,14 +2,14 @@
 
 use serde_json::Value;
 
-/// What is sent.
+/// An HTTP request that a workload sends.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     pub(super) method: &'static str,
-    /// Behind `/v1/`.
+    /// The path after `/v1/`.
     pub(super) path: String,
     pub(super) body: Option<Value>,
-    /// Instead of the root token.
+    /// A token to use instead of the root token.
     pub(super) token: Option<String>,
     pub(super) header: Option<(&'static str, &'static str)>,
 }

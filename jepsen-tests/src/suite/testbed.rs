@@ -1,6 +1,6 @@
-//! A cluster with all that faults need around it, and the way back to health from any of them.
+//! A cluster with the infrastructure that faults need, and the steps that heal it after any fault.
 //!
-//! Network namespaces and disks need root, so they are made only for the faults that use them.
+//! Network namespaces and disks need root, so they are created only for the faults that use them.
 
 use std::{
     collections::BTreeSet,
@@ -32,12 +32,12 @@ use crate::{
     run,
 };
 
-/// What a client allows: enough for a failover.
+/// The clients' request timeout, which is long enough for a failover.
 const TIMEOUT: Duration = Duration::from_secs(8);
-/// So that a node which was away for seconds may need a snapshot.
+/// Frequent snapshots and a short log, so that a node that was down for seconds may need a snapshot.
 const SNAPSHOTS: &str = "snapshot_interval = \"4s\"\nsnapshot_threshold = 128\ntrailing_logs = 32";
 
-/// What a node's syncs do; in the order of `preload.c`.
+/// The behavior of a node's syncs. The order matches `preload.c`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Syncs {
     Normal,
@@ -48,18 +48,18 @@ pub(super) enum Syncs {
 }
 
 pub(super) struct Testbed {
-    // Dropped in this order: processes, their disks, the images of those.
+    // Fields drop in this order: processes, their disks, then the disk images.
     haproxy: Haproxy,
     pub(super) cluster: Cluster,
     disks: Vec<Disk>,
     hsms: Vec<Chaos>,
     dir: TempDir,
     has_network: bool,
-    /// The machine that is no member now. Without replacements there is none of this number.
+    /// The machine that is currently not a member. In a run without replacements, no machine has this number.
     pub(super) spare: Arc<AtomicUsize>,
-    /// Nodes that were stopped, or were given a reason to stop.
+    /// Nodes whose exit is not a crash, because they were stopped or given a reason to stop.
     pub(super) excused: BTreeSet<usize>,
-    /// Last words of those that ended without one.
+    /// The last log lines of each node that exited unexpectedly.
     pub(super) crashes: Vec<String>,
 }
 
@@ -75,6 +75,7 @@ impl Testbed {
         let has_network = has(Fault::Partition);
         let cluster =
             Cluster::prepare_in(&options, |nodes| has_network.then(|| Network::up(nodes)));
+
         let mut bed = Self {
             haproxy: Haproxy::start_without_waiting(&cluster),
             cluster,
@@ -86,24 +87,28 @@ impl Testbed {
             excused: BTreeSet::new(),
             crashes: Vec::new(),
         };
+
         let library = bed.compile_preload();
         for node in 1..=machines {
             let dir = bed.dir.path().join(node.to_string());
             fs::create_dir(&dir).expect("directory of a machine");
             if has(Fault::Power) || has(Fault::DiskFull) {
                 let disk = Disk::make(&dir, [disk::Kind::Xfs, disk::Kind::Ext4][node % 2]);
-                let (link, data) = (bed.cluster.data_dir(node), disk.path().join("data"));
+                let link = bed.cluster.data_dir(node);
+                let data = disk.path().join("data");
                 fs::remove_dir(&link).expect("an empty data directory");
                 fs::create_dir(&data).expect("data directory");
                 symlink(data, link).expect("link to the disk");
                 disk.sync();
                 bed.disks.push(disk);
             }
+
             if has(Fault::Hsm) {
                 let hsm = Chaos::make(&dir);
                 bed.cluster.configure(node, |config| hsm.configure(config));
                 bed.hsms.push(hsm);
             }
+
             let control = bed.control(node);
             fs::write(&control, [0, 0]).expect("control file");
             bed.cluster.configure(node, |config| {
@@ -115,6 +120,7 @@ impl Testbed {
                 }
             });
         }
+
         bed.bring_up();
         bed
     }
@@ -140,7 +146,7 @@ impl Testbed {
             "sys/storage/raft/autopilot/configuration",
             &json!({"server_stabilization_time": "1s"}),
         );
-        // Old keys go as soon as the server believes that nothing needs them.
+        // Retire old keys as soon as the server considers them unused.
         self.put("sys/rotate/config", &json!({"retire_after": 0}));
         for node in self.members().into_iter().skip(1) {
             self.cluster.spawn(node);
@@ -155,7 +161,7 @@ impl Testbed {
             .collect()
     }
 
-    /// A client with the root token; of the load balancer for node 0.
+    /// A client with the root token. Node 0 is the load balancer.
     pub(super) fn client(&self, node: usize) -> Client {
         let client = match node {
             0 => self.haproxy.client(&self.cluster),
@@ -164,7 +170,7 @@ impl Testbed {
         client.with_timeout(TIMEOUT)
     }
 
-    /// Where nodes reach this machine.
+    /// The address at which the nodes reach the harness.
     pub(super) fn host(&self) -> IpAddr {
         if self.has_network {
             self.cluster.network().address(254).into()
@@ -173,9 +179,10 @@ impl Testbed {
         }
     }
 
-    /// An operator's write: repeated under one request id, at one member after the other, until it has succeeded.
+    /// Sends an operator's write. Retries it under one request ID at each member in turn until it succeeds.
     pub(super) fn put(&self, path: &str, body: &Value) {
-        let (id, began) = (uuid::Uuid::new_v4().to_string(), Instant::now());
+        let id = uuid::Uuid::new_v4().to_string();
+        let began = Instant::now();
         for node in self.members().into_iter().cycle() {
             let client = self
                 .client(node)
@@ -202,7 +209,7 @@ impl Testbed {
         &self.hsms[node - 1]
     }
 
-    /// Sets a node's wall clock ahead of the real one.
+    /// Sets a node's wall clock `minutes` ahead of the real time.
     pub(super) fn set_clock(&self, node: usize, minutes: i8) {
         self.order(node, 0, minutes.cast_unsigned());
     }
@@ -255,7 +262,7 @@ impl Testbed {
         self.crashes.push(format!("node {node} ended:\n{tail}"));
     }
 
-    /// Ends all faults and waits for health. Nodes come back before the network does.
+    /// Ends all faults and waits until the cluster is healthy. Nodes restart before the network heals.
     pub(super) fn heal(&mut self) {
         self.note_crashes();
         self.disks.iter().for_each(Disk::make_room);
@@ -276,14 +283,14 @@ impl Testbed {
         self.settle(&self.members());
     }
 
-    /// Starts a node that has ended, with a fresh copy of the token. From now on it has no reason to end.
+    /// Starts an exited node with a fresh copy of the token. Any later exit counts as a crash.
     pub(super) fn restart(&mut self, node: usize) {
         self.cluster.kill9(node);
         self.cluster.spawn(node);
         self.excused.remove(&node);
     }
 
-    /// Waits until each of `nodes` answers reads from its own state, and they and no others are members and vote.
+    /// Waits until each of `nodes` serves reads from its own state, and exactly these nodes are members and voters.
     pub(super) fn settle(&mut self, nodes: &[usize]) {
         wait_for(
             &format!("nodes {nodes:?} to serve and vote"),
@@ -293,13 +300,14 @@ impl Testbed {
                     if self.cluster.runs(node) {
                         continue;
                     }
-                    // One whose disk has failed may take until now to end.
+                    // A node whose disk failed may have exited only now.
                     if self.excused.insert(node) {
                         self.note_crash(node);
                         panic!("node {node} does not stay up");
                     }
                     self.restart(node);
                 }
+
                 let agrees = |node: &usize| {
                     let servers = self.cluster.servers(*node);
                     servers.len() == nodes.len()
@@ -308,7 +316,7 @@ impl Testbed {
                 let is_well =
                     nodes.iter().all(|node| self.serves(*node)) && nodes.iter().all(agrees);
                 if !is_well {
-                    // Each question is a TLS handshake.
+                    // Poll slowly, because each request costs a TLS handshake.
                     thread::sleep(Duration::from_millis(150));
                 }
                 is_well.then_some(())

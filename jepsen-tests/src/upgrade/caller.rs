@@ -28,7 +28,7 @@ pub(super) struct Request {
     method: &'static str,
     path: String,
     body: Option<Value>,
-    /// `None` is the root token.
+    /// The token to send; `None` selects the root token.
     token: Option<String>,
     headers: Vec<(&'static str, String)>,
     statuses: Vec<u16>,
@@ -117,7 +117,7 @@ impl Request {
     }
 }
 
-/// A request did not get the expected response. It is in the [`Tally`] already, and its effect is unknown.
+/// A request did not get the expected response. The [`Tally`] has already counted it, and its effect is unknown.
 #[derive(Debug)]
 pub(super) struct Unexpected;
 
@@ -127,7 +127,7 @@ pub(super) struct Counts {
     /// All requests, by kind.
     pub(super) sent: BTreeMap<&'static str, u64>,
     pub(super) failed: u64,
-    /// Requests that a `kill -9` cut off.
+    /// Requests that a `kill -9` interrupted.
     pub(super) interrupted: u64,
 }
 
@@ -137,7 +137,7 @@ impl Counts {
     }
 }
 
-/// What all callers of a run share.
+/// The request counts and kill state that all callers of a run share.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     counts: Mutex<Counts>,
@@ -150,7 +150,7 @@ impl Tally {
         self.counts.lock().unwrap().clone()
     }
 
-    /// Runs `kill`, excusing the requests that it cuts off.
+    /// Runs `kill`, excusing the requests that it interrupts.
     pub(super) fn during_kill(&self, kill: impl FnOnce()) {
         self.kills.fetch_add(1, Ordering::SeqCst);
         kill();
@@ -184,7 +184,7 @@ pub(super) struct Caller {
 }
 
 impl Caller {
-    /// `name` says in messages where `anonymous`, a client without a token, connects to.
+    /// Wraps `anonymous`, a client without a token. `name` identifies its target in messages.
     pub(super) fn new(name: &str, anonymous: Client, root_token: &str, tally: &Arc<Tally>) -> Self {
         let anonymous = anonymous.with_timeout(TIMEOUT);
         Self {

@@ -1,4 +1,4 @@
-//! The nodes of an upgrade behind HAProxy, and what an operator or an orchestrator does to them.
+//! The nodes of an upgrade behind HAProxy, and the actions that an operator or an orchestrator performs on them.
 
 use std::{
     collections::BTreeMap,
@@ -19,11 +19,11 @@ use crate::{
     machine::wait_for,
 };
 
-/// For anything that the cluster does by itself. The longest is the removal of a dead server, after a minute.
+/// The timeout for the cluster's automatic actions. The slowest is the removal of a dead server, after a minute.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(180);
-/// Machines that HAProxy knows. The first three form the cluster; the others replace them under new names.
+/// The number of machines behind HAProxy. The first three form the cluster; the others replace them under new names.
 pub(super) const MACHINES: usize = 6;
-/// The log is cut so short that a node with an empty disk can catch up only by a Raft snapshot.
+/// Keeps the log so short that a node with an empty disk can catch up only through a Raft snapshot.
 const STORAGE: &str = "trailing_logs = 1\n  snapshot_threshold = 64\n  snapshot_interval = \"1s\"";
 
 /// One of the two binaries.
@@ -76,7 +76,7 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    /// Three nodes of the old build, initialized by it.
+    /// Starts and initializes three nodes of the old build.
     pub(super) fn start(old: &Path, new: &Path) -> Self {
         let options = Options {
             binary: new.to_owned(),
@@ -97,7 +97,7 @@ impl Fleet {
             new: new.to_owned(),
             members: (1..=3).map(|node| (node, Build::Old)).collect(),
         };
-        // Until its first check, HAProxy takes every server for healthy.
+        // HAProxy treats every server as healthy until its first check.
         (4..=MACHINES).for_each(|node| fleet.wait_balanced(node, false));
         fleet
     }
@@ -158,7 +158,7 @@ impl Fleet {
         node
     }
 
-    /// SIGTERM.
+    /// Stops a member with SIGTERM, and waits until HAProxy no longer routes to it.
     pub(super) fn stop(&mut self, node: usize) {
         self.members.remove(&node);
         let status = self.sites.primary.terminate(node);
@@ -166,7 +166,7 @@ impl Fleet {
         self.wait_balanced(node, false);
     }
 
-    /// SIGKILL.
+    /// Kills a member with SIGKILL, excusing the requests that this interrupts.
     pub(super) fn kill(&mut self, node: usize) {
         self.members.remove(&node);
         self.tally.during_kill(|| self.sites.primary.kill9(node));
@@ -179,7 +179,7 @@ impl Fleet {
         self.sites.primary.spawn(node);
     }
 
-    /// Starts a node, and waits for nothing but status 200 of `sys/health`, as an orchestrator and its load balancer do.
+    /// Starts a node and waits only for status 200 from `sys/health`, as an orchestrator and its load balancer do.
     pub(super) fn start_node(&mut self, node: usize, build: Build) {
         self.spawn(node, build);
         self.sites.primary.wait_listening(node);
@@ -224,8 +224,7 @@ impl Fleet {
         });
     }
 
-    /// Makes `node` the leader. Autopilot would soon replace an old leader by a new one, unless a new one has handed
-    /// leadership to it; so that is the route taken.
+    /// Makes `node` the leader. Autopilot soon replaces a leader of the old build with one of the new build, unless a new node transferred leadership to it. An old node therefore gets leadership through a new one.
     pub(super) fn make_leader(&self, node: usize) {
         let is_old = self.build_of(node) == Build::Old;
         let via = self.members_of(Build::New).pop().filter(|_| is_old);

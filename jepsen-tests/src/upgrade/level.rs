@@ -1,4 +1,4 @@
-//! Finalizing an upgrade, and the fence that it puts around the old build.
+//! Finalizes an upgrade, and checks that this locks out the old build.
 
 use std::{
     collections::BTreeMap,
@@ -22,14 +22,14 @@ use crate::{
 
 pub(super) const FEATURE_LEVEL: &str = "sys/storage/raft/feature-level";
 const SNAPSHOT: &str = "sys/storage/raft/snapshot";
-/// What the old build's refusals must name, so that a failure for another reason does not pass for one.
+/// The old build's error must contain one of these, so that an unrelated failure is not mistaken for a rejection.
 const CAUSES: [&str; 3] = [
     "this program knows version",
     "seal configuration",
     "feature level",
 ];
 
-/// The response of the leader, which must be of the new build.
+/// The feature level status from the leader, which must run the new build.
 fn status(fleet: &Fleet) -> Value {
     let leader = fleet.sites.primary.client(fleet.sites.primary.leader());
     leader.get(FEATURE_LEVEL).expect(200).json()["data"].take()
@@ -46,7 +46,7 @@ pub(super) fn builds_differ(fleet: &Fleet) -> bool {
     members.iter().any(differs)
 }
 
-/// Asks every member to finalize, while one of them is of the old build.
+/// Sends a finalize request to every member while one of them runs the old build, and asserts that it has no effect.
 pub(super) fn assert_finalize_is_refused(fleet: &Fleet, leading: Build) {
     for node in fleet.members() {
         let response = fleet
@@ -54,7 +54,7 @@ pub(super) fn assert_finalize_is_refused(fleet: &Fleet, leading: Build) {
             .primary
             .client(node)
             .put(FEATURE_LEVEL, &json!({}));
-        // An old node may not know the endpoint, or find its highest level active already. [`finalize`] checks that it has not risen.
+        // An old node may lack the endpoint, or find its highest level already active. [`finalize`] checks that the level has not risen.
         let is_unchanged = leading == Build::Old && response.status == 200;
         assert!(
             is_unchanged || matches!(response.status, 400 | 404 | 405),
@@ -93,6 +93,7 @@ pub(super) fn finalize(fleet: &Fleet) -> (u64, u64) {
             fleet.sites.primary.root_token().expect("a root token"),
         );
     let _ = cli::run(&command, "").ok();
+
     let after = status(fleet);
     assert_eq!(after["active"], before["possible"], "{after}");
     let level = |status: &Value| status["active"].as_u64().expect("a level");
@@ -103,7 +104,8 @@ pub(super) fn finalize(fleet: &Fleet) -> (u64, u64) {
 /// Starts the old build on the data directory of `node`, which is stopped. It must exit and leave every file as it was.
 pub(super) fn assert_old_build_does_not_start(fleet: &mut Fleet, node: usize) {
     let data = fleet.sites.primary.data_dir(node);
-    let (before, logged) = (hashes(&data), fleet.sites.primary.log_text(node).len());
+    let before = hashes(&data);
+    let logged = fleet.sites.primary.log_text(node).len();
     fleet.spawn(node, Build::Old);
     let status = fleet.sites.primary.wait_ended(node);
     let log = fleet.sites.primary.log_text(node).split_off(logged);
@@ -120,9 +122,9 @@ pub(super) fn assert_old_build_does_not_start(fleet: &mut Fleet, node: usize) {
     assert!(changed.is_empty(), "the old build has changed {changed:?}");
 }
 
-/// Starts the old build on `node`, which is no member and has an empty disk. It must not get in.
+/// Starts the old build on `node`, which is not a member and has an empty disk. It must fail to join.
 pub(super) fn assert_old_build_does_not_join(fleet: &mut Fleet, node: usize) {
-    // Of several addresses, only the last one's error is logged.
+    // Use one address, because with several only the last one's error is logged.
     let member = fleet.sites.primary.url(fleet.members()[0]);
     fleet
         .sites
@@ -178,6 +180,7 @@ pub(super) fn assert_old_build_restores_only_before(
         );
         assert_eq!(read(&own, "own/secret").as_deref(), Some("kept"));
     }
+
     let _ = restore(&own, "-force", before).expect(204);
     fleet.sites.primary.wait_unsealed(node);
     assert_eq!(

@@ -1,8 +1,8 @@
-//! The continuous load: clients that create, check and change records, and the ledger of all that was acknowledged.
+//! The continuous load: clients that create, check and change records, and the ledger of all acknowledged records.
 //!
 //! Invariants
-//! - A record is either in the ledger or with one client, so its expected state is always known.
-//! - A record leaves the ledger for good only after a request that the tally has counted as failed or interrupted.
+//! - A record is either in the ledger or held by one client, so its expected state is always known.
+//! - A record leaves the ledger permanently only after a request that the tally has counted as failed or interrupted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +21,7 @@ use super::{
 };
 use crate::history::Op;
 
-/// Between two steps of a client. It leaves the servers of a two-core machine time for health checks and heartbeats.
+/// The pause between two steps of a client. It leaves the servers on a two-core machine time for health checks and heartbeats.
 const PACE: Duration = Duration::from_millis(100);
 
 /// What a client does with a kind of record.
@@ -32,7 +32,7 @@ pub(super) enum Step {
     Check,
 }
 
-/// In this order, so that the ledger always has a record that can change.
+/// The order of the steps, which ensures that the ledger always has a record that can change.
 const STEPS: [Step; 3] = [Step::Create, Step::Change, Step::Check];
 
 /// A step with the name of a kind.
@@ -49,7 +49,7 @@ struct Shared {
     registers: Registers,
 }
 
-/// Clients at work.
+/// A running set of clients.
 #[derive(Debug)]
 pub(super) struct Load {
     shared: Arc<Shared>,
@@ -75,7 +75,7 @@ impl Load {
         Self { shared, clients }
     }
 
-    /// From now on every task is pending, until a client has begun and completed it.
+    /// Marks every task as pending until a client both begins and completes it in this phase.
     pub(super) fn begin_phase(&self) {
         let mut pending = self.shared.pending.lock().unwrap();
         let tasks = STEPS.map(|step| KINDS.map(|kind| (step, kind.name)));
@@ -91,7 +91,8 @@ impl Load {
     /// Creates a record of every kind through each node, and checks it through the others. The rare kinds are created once,
     /// through `balancer`. `connect` returns a caller for each node.
     pub(super) fn cross_check(&self, balancer: &mut Caller, connect: impl Fn() -> Vec<Caller>) {
-        let (shared, mut nodes) = (&self.shared, connect());
+        let shared = &self.shared;
+        let mut nodes = connect();
         // Errors are dropped here because the tally has them.
         thread::scope(|scope| {
             for writer in 0..nodes.len() {
@@ -109,7 +110,7 @@ impl Load {
         });
     }
 
-    /// Ends the clients.
+    /// Stops the clients.
     pub(super) fn stop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         for client in self.clients.drain(..) {
@@ -119,7 +120,8 @@ impl Load {
 
     /// Checks every record in the ledger through one of `nodes`, and returns how many are intact.
     pub(super) fn audit(&self, nodes: &mut [Caller]) -> usize {
-        let (intact, count) = (&AtomicUsize::new(0), nodes.len());
+        let intact = &AtomicUsize::new(0);
+        let count = nodes.len();
         for kind in KINDS.iter().chain(&RARE_KINDS) {
             // The clients wait for the ledger meanwhile, so it is released after each kind.
             let ledger = self.shared.ledger.lock().unwrap();
@@ -150,7 +152,7 @@ impl Load {
 }
 
 impl Drop for Load {
-    /// After a panic: the clients must end before the cluster does, or they would report failures that have no meaning.
+    /// Stops the clients after a panic. They must exit before the cluster does, or they would report spurious failures.
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         for client in self.clients.drain(..) {
@@ -215,7 +217,7 @@ impl Shared {
         Ok(())
     }
 
-    /// A random record, so one of any earlier phase.
+    /// Removes a random matching record from the ledger. It may come from any earlier phase.
     fn take(&self, kind: Kind, is_wanted: fn(&Record) -> bool) -> Option<Record> {
         let mut ledger = self.ledger.lock().unwrap();
         let records = ledger.get_mut(kind.name)?;

@@ -3,9 +3,8 @@
 //! In: the paths of two servers. Out: progress and a summary on standard output, and an exit code.
 //!
 //! Invariants
-//! - The load runs from the first phase to the last, and its clients retry nothing.
-//! - A phase is one mixture of builds under one leader. It lasts until the load has created, changed and checked a record of
-//!   every kind, and each node has read what the others wrote.
+//! - The load runs from the first phase to the last, and its clients never retry.
+//! - A phase is one mixture of builds under one leader. It lasts until the load has created, changed and checked a record of every kind, and each node has read what the others wrote.
 
 mod caller;
 mod fleet;
@@ -33,7 +32,7 @@ use crate::{
 
 /// Concurrent clients of HAProxy.
 const CLIENTS: usize = 4;
-/// A phase is repeated if an election has changed its leader, at most this often.
+/// The maximum number of attempts at a phase, which is repeated if an election changes its leader.
 const PHASE_ATTEMPTS: usize = 5;
 
 /// Upgrades three nodes behind HAProxy from one build to another, rolls back, upgrades again and finalizes, under load.
@@ -58,22 +57,21 @@ pub struct Plan {
     dr_first: Option<First>,
 }
 
-/// How a node gets the other build.
+/// How a node is switched to the other build.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Method {
     /// SIGTERM, and a start on the same disk.
     InPlace,
-    /// SIGKILL while it leads, and a start on the same disk.
+    /// SIGKILL while it is the leader, and a start on the same disk.
     Kill,
     /// SIGTERM, and a start on an empty disk under the same node ID.
     EmptyDisk,
 }
 
-/// Carries out `plan`. The exit code is 0 if it passes, 1 if a request failed or a history is not linearizable, and 2 if the
-/// checkers cannot tell.
+/// Executes `plan`. The exit code is 0 if it passes, 1 if a request failed or a history is not linearizable, and 2 if the checkers are inconclusive.
 ///
 /// # Panics
-/// If the cluster does not reach a state that the plan needs, or the old build is not refused where it must be.
+/// If the cluster does not reach a state that the plan needs, or the old build is not rejected where it must be.
 #[must_use]
 pub fn run(plan: &Plan) -> ExitCode {
     let old = plan.old.as_ref().or(plan.old_path.as_ref());
@@ -156,7 +154,7 @@ impl Upgrade {
         self.roll_secondary_if(First::Primary, to);
     }
 
-    /// Gives the secondary the build `to`, if there is one and the order of the sites is `first`.
+    /// Switches the secondary to the build `to`, if there is one and the order of the sites is `first`.
     fn roll_secondary_if(&mut self, first: First, to: Build) {
         if let Some(recovery) = self.recovery.as_ref().filter(|it| it.first == first) {
             self.say(&format!("the secondary gets the {to} build"));
@@ -164,7 +162,7 @@ impl Upgrade {
         }
     }
 
-    /// Gives each node the build `to`. After each of the first `mixed` nodes there is a phase under either build's leader.
+    /// Switches each node to the build `to`. After each of the first `mixed` nodes, runs a phase under a leader of each build.
     fn roll(&mut self, to: Build, methods: [Method; 3], mixed: usize) {
         for (at, (node, method)) in self.fleet.members().into_iter().zip(methods).enumerate() {
             self.say(&format!("node {node} gets the {to} build: {method:?}"));
@@ -191,7 +189,7 @@ impl Upgrade {
         self.fleet.start_node(node, build);
     }
 
-    /// Under a leader of the other build, if one is left, so that the Raft snapshot crosses versions.
+    /// Restarts `node` with `build` and an empty disk. A remaining node of the other build becomes the leader, so that the Raft snapshot crosses versions.
     fn replace_disk(&mut self, node: usize, build: Build) {
         self.fleet.stop(node);
         self.fleet.sites.primary.wipe(node);
@@ -209,8 +207,7 @@ impl Upgrade {
         }
     }
 
-    /// What an autoscaling group does: it starts a machine, waits until that is healthy, and destroys an old one. The leader
-    /// goes last, so the old build's autopilot decides for as long as possible.
+    /// Replaces the nodes as an autoscaling group does: starts a machine, waits until it is healthy, and destroys an old one. The leader goes last, so the old build's autopilot decides for as long as possible.
     fn replace_under_new_names(&mut self) {
         let cleanup = json!({
             "cleanup_dead_servers": true, "min_quorum": 3, "dead_server_last_contact_threshold": "1m",
@@ -266,12 +263,14 @@ impl Upgrade {
             self.fleet.sites.primary.leader() == leader
         });
         assert!(has_led, "node {leader} does not stay the leader");
+
         if is_mixed {
             self.try_to_finalize(leading);
         }
         if let Some(recovery) = &mut self.recovery {
             recovery.add_point(&self.fleet);
         }
+
         self.phases += 1;
         let builds = self.fleet.members().into_iter();
         let builds: Vec<_> = builds
@@ -296,7 +295,7 @@ impl Upgrade {
         });
     }
 
-    /// In a mixed cluster.
+    /// Checks that a mixed cluster refuses to finalize, if the builds have different feature levels.
     fn try_to_finalize(&mut self, leading: Build) {
         if leading == Build::New && self.has_higher_level.is_none() {
             self.has_higher_level = Some(level::builds_differ(&self.fleet));
@@ -314,7 +313,7 @@ impl Upgrade {
         self.say(&format!("audit: {intact} records are intact"));
     }
 
-    /// Checks every record in the restored backup and on the promoted secondary. Returns the part of the summary that says so.
+    /// Checks every record in the restored backup and on the promoted secondary. Returns the corresponding part of the summary.
     fn audit_recovery(&mut self) -> String {
         let Some(mut recovery) = self.recovery.take() else {
             return String::new();
@@ -340,6 +339,7 @@ impl Upgrade {
                 .is_empty()
                 .then_some(())
         });
+
         let copies = self.audit_recovery();
         self.fleet.sites.primary.assert_no_panics();
         self.fleet.sites.secondary.assert_no_panics();
@@ -354,6 +354,7 @@ impl Upgrade {
         println!("history in {}", run::keep("upgrade", &history).display());
         let verdict = verdict::judge(&history);
         verdict.print();
+
         let counts = self.fleet.tally.counts();
         let kinds = counts
             .sent
@@ -371,6 +372,7 @@ impl Upgrade {
             counts.failed,
             counts.interrupted
         );
+
         match verdict {
             Verdict::Valid | Verdict::Unknown(_) if counts.failed > 0 => ExitCode::from(1),
             Verdict::Valid | Verdict::Unknown(_) | Verdict::Violation(_) => verdict.exit_code(),

@@ -1,6 +1,6 @@
-//! What the load stores: for each kind of record how it is created, how it is checked, and how it changes later.
+//! The records that the load stores: how each kind is created, checked and later changed.
 //!
-//! A record carries the requests that prove it intact, so any node of any version can be asked about it at any time.
+//! A record carries the requests that prove it intact, so it can be checked on any node of any version at any time.
 
 use std::collections::VecDeque;
 
@@ -8,11 +8,11 @@ use serde_json::{Value, json};
 
 use super::caller::{Caller, Request, Unexpected};
 
-/// Longer than any run.
+/// A TTL that is longer than any run.
 const TTL: &str = "24h";
 const PASSWORD: &str = "password of the load";
 const NAMESPACE: &str = "X-Vault-Namespace";
-/// Leases under this prefix expire within seconds, and nobody revokes them.
+/// Leases under this prefix expire within seconds, and no client revokes them.
 pub(super) const EXPIRING_LEASES: &str = "load-pki/issue/brief";
 /// A secret that never changes.
 pub(super) const CONSTANT: &str = "load-kv1-wrapped/constant";
@@ -24,7 +24,7 @@ pub(super) struct Kind {
     create: fn(&mut Creator<'_>) -> Result<Record, Unexpected>,
 }
 
-/// The kinds that are created all the time.
+/// The kinds that the load creates continuously.
 pub(super) const KINDS: [Kind; 13] = [
     Kind::new("kv1", |new| kv1(new, "load-kv1")),
     Kind::new("kv1-seal-wrap", |new| kv1(new, "load-kv1-wrapped")),
@@ -62,7 +62,7 @@ impl Kind {
     }
 }
 
-/// Something that the cluster has acknowledged.
+/// Data that the cluster has acknowledged, with the requests that check and change it.
 #[derive(Debug)]
 pub(super) struct Record {
     kind: &'static str,
@@ -110,6 +110,7 @@ pub(super) fn set_up(caller: &mut Caller) -> Result<(), Unexpected> {
     let user = json!({"password": PASSWORD, "token_policies": ["load"], "token_ttl": TTL});
     let role = |ttl: &str, has_lease: bool| json!({"allow_any_name": true, "key_type": "ec", "ttl": ttl, "generate_lease": has_lease});
     let in_team = |request: Request| request.header(NAMESPACE, "load");
+
     let requests = [
         mount("kv1", "kv", false),
         mount("kv1-wrapped", "kv", true),
@@ -148,6 +149,7 @@ pub(super) fn set_up(caller: &mut Caller) -> Result<(), Unexpected> {
             json!({"role_id": "app"}),
         )),
     ];
+
     requests
         .iter()
         .try_for_each(|request| caller.send("setup", request).map(drop))
@@ -198,7 +200,8 @@ fn token_is_denied(token: &str) -> Request {
 }
 
 fn kv1(new: &mut Creator<'_>, mount: &str) -> Result<Record, Unexpected> {
-    let (id, path) = (new.id, format!("{mount}/records/{}", new.id));
+    let id = new.id;
+    let path = format!("{mount}/records/{}", new.id);
     let write = |step: u64| Request::post(&path, json!({"value": [id, step]}));
     let holds = |step: u64| Request::get(&path).field("/data/value", json!([id, step]));
     new.send(write(1))?;
@@ -209,7 +212,8 @@ fn kv1(new: &mut Creator<'_>, mount: &str) -> Result<Record, Unexpected> {
 }
 
 fn kv2(new: &mut Creator<'_>, mount: &str) -> Result<Record, Unexpected> {
-    let (id, path) = (new.id, format!("{mount}/data/{}", new.id));
+    let id = new.id;
+    let path = format!("{mount}/data/{}", new.id);
     // Check-and-set fails if a write was applied twice.
     let write = |version: u64| {
         let body = json!({"data": {"value": [id, version]}, "options": {"cas": version - 1}});
@@ -231,7 +235,8 @@ fn token(new: &mut Creator<'_>) -> Result<Record, Unexpected> {
     let body = |kind: &str| json!({"policies": ["load"], "ttl": TTL, "type": kind});
     let service = new.post("auth/token/create", body("service"))?;
     let batch = new.post("auth/token/create", body("batch"))?;
-    let (service, batch) = (client_token(&service), client_token(&batch));
+    let service = client_token(&service);
+    let batch = client_token(&batch);
     new.send(Request::post("cubbyhole/id", json!({"value": id})).token(service))?;
     let cubbyhole = Request::get("cubbyhole/id").token(service);
     let valid = [cubbyhole.field("/data/value", id), token_works(batch)];
@@ -300,7 +305,8 @@ fn wrapping(new: &mut Creator<'_>) -> Result<Record, Unexpected> {
 /// A key and a ciphertext, which outlives the key's rotation.
 fn transit(new: &mut Creator<'_>) -> Result<Record, Unexpected> {
     // Twelve digits are valid base64.
-    let (id, plaintext) = (new.id, format!("{:012}", new.id));
+    let id = new.id;
+    let plaintext = format!("{:012}", new.id);
     let key = format!("load-transit/keys/{id}");
     new.post(&key, json!({}))?;
     let encrypted = new.post(
@@ -329,7 +335,7 @@ fn pki(new: &mut Creator<'_>) -> Result<Record, Unexpected> {
         .then(Request::post("load-pki/revoke", serial), [revoked]))
 }
 
-/// Reads the certificate that was `issued`.
+/// A request that reads the certificate in the response `issued`.
 fn certificate(issued: &Value) -> Request {
     let serial = text(issued, "/data/serial_number");
     Request::get(&format!("load-pki/cert/{serial}"))
@@ -341,7 +347,8 @@ fn identity(new: &mut Creator<'_>) -> Result<Record, Unexpected> {
     let name = format!("load-{}", new.id);
     let body = json!({"entity_alias": name, "policies": ["default"], "ttl": TTL});
     let session = new.post("auth/token/create/load", body)?;
-    let (token, entity) = (client_token(&session), text(&session, "/auth/entity_id"));
+    let token = client_token(&session);
+    let entity = text(&session, "/auth/entity_id");
     let group = format!("identity/group/name/{name}");
     new.post(
         &group,

@@ -19,7 +19,7 @@ use crate::{
 
 /// Holds the number of the latest point.
 const MARKER: &str = "load-kv1-wrapped/point";
-/// What a node logs when a full copy has replaced its data.
+/// The message that a node logs when a full copy has replaced its data.
 const FULL_COPY: &str = "a restore has replaced the data";
 
 /// The site that is upgraded, rolled back and finalized before the other.
@@ -119,7 +119,8 @@ impl Recovery {
     }
 
     fn finalize_secondary(&self, fleet: &Fleet) {
-        let (secondary, path) = (&fleet.sites.secondary, level::FEATURE_LEVEL);
+        let secondary = &fleet.sites.secondary;
+        let path = level::FEATURE_LEVEL;
         dr::poll("the secondary to be ready for finalizing", || {
             let client = secondary.anonymous(1).with_token(&self.operator);
             let status = client.get(path).json();
@@ -129,8 +130,7 @@ impl Recovery {
         dr::send(secondary, Some(&self.operator), path, &json!({}));
     }
 
-    /// Restores three points into an empty node: the new build restores what the old one has written, the old build what the new one has
-    /// written before finalizing, and the new build the end. The load must have stopped. Returns a caller of the last.
+    /// Restores three points into an empty node. The new build restores the old build's data, the old build restores the new build's data from before finalizing, and the new build restores the final point. The load must have stopped. Returns a caller for the last restore.
     pub(super) fn restore(&mut self, fleet: &mut Fleet) -> Caller {
         self.add_point(fleet);
         let node = fleet.add_separate_node();

@@ -14,7 +14,7 @@ use super::caller::{Caller, Request, Unexpected};
 use crate::history::{ABSENT, Action, Op};
 
 pub(super) const KIND: &str = "register";
-/// Operations on one register before the next takes its place, so that the search for an order stays quick.
+/// The number of operations on one register before the next replaces it, which keeps the linearizability search fast.
 const OPERATIONS_PER_REGISTER: u64 = 100;
 
 /// The register that the step `number` uses.
@@ -52,7 +52,8 @@ impl Registers {
     pub(super) fn step(&self, caller: &mut Caller) -> Result<(), Unexpected> {
         let number = self.sequence.fetch_add(1, Ordering::Relaxed);
         let key = key_of(number);
-        let (value, start) = (ABSENT + 1 + number, self.now());
+        let value = ABSENT + 1 + number;
+        let start = self.now();
         let written = caller.send(KIND, &Request::post(&path(key), json!({"value": value})));
         let end = written.is_ok().then(|| self.now());
         self.record(number, key, Action::Write(value), start, end);

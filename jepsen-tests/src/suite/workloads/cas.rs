@@ -1,6 +1,6 @@
-//! KV version 2, written with and without check-and-set. The versions give the order, so no search is needed.
+//! Writes to KV version 2 with and without check-and-set. The versions give the order, so the checker needs no search.
 //!
-//! Outputs are `[version, value]`; a `cas` adds the version that it expected. One that is refused has failed.
+//! Outputs are `[version, value]`, and a `cas` appends the version that it expected. A rejected `cas` counts as failed.
 
 use serde_json::{Value, json};
 
@@ -25,7 +25,7 @@ impl Cas {
         Self(mount)
     }
 
-    /// Reads a version, the latest for 0, and gives its number.
+    /// Reads `version`, or the latest version for 0, and returns its number.
     fn read(&self, caller: &mut Caller<'_>, key: u64, version: u64) -> Option<u64> {
         let f = if version == 0 { "read" } else { "read-old" };
         let request = Request::new("GET", format!("{}/data/{key}?version={version}", self.0));
@@ -77,7 +77,7 @@ impl Workload for Cas {
 
     fn read_back(&self, caller: &mut Caller<'_>, key: u64, history: &[&Event]) -> Option<()> {
         let writes = answered(history, &WRITES);
-        // A write that was applied twice is in a version that nobody was told of.
+        // A write that was applied twice is in a version that no client was told about, so read those versions.
         for version in 1..=self.read(caller, key, 0)? {
             if !writes.iter().any(|write| write.output[0] == version) {
                 self.read(caller, key, version)?;
@@ -89,7 +89,8 @@ impl Workload for Cas {
     fn check(&self, history: &[&Event]) -> Result<(), Finding> {
         let seen = answered(history, &["read", "read-old", "write", "cas"]);
         for event in &seen {
-            let (version, value) = (event.output[0], event.output[1]);
+            let version = event.output[0];
+            let value = event.output[1];
             if event
                 .output
                 .get(2)
@@ -98,12 +99,14 @@ impl Workload for Cas {
                 return Err(Anomaly::NotLinearizable
                     .shown_by("it succeeded on another version than it expected", &[event]));
             }
+
             let wrote = |write: &&Event| {
                 WRITES.contains(&write.f) && write.input == value && write.may_affect(event)
             };
             if version > 0 && !history.iter().any(wrote) {
                 return Err(Anomaly::Phantom.shown_by("this value was not written", &[event]));
             }
+
             for other in &seen {
                 match (other.output[0] == version, other.output[1] == value) {
                     (true, false) => {
@@ -119,6 +122,7 @@ impl Workload for Cas {
                 }
             }
         }
+
         check_versions(&answered(history, self.functions()), history, &WRITES, 0)
     }
 }

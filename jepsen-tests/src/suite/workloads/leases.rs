@@ -1,4 +1,4 @@
-//! Leases of users in a real Redis, which is asked in the end who is left.
+//! Leases for users in a real Redis, which is queried at the end for the remaining users.
 
 use std::{
     collections::BTreeSet,
@@ -35,7 +35,9 @@ pub(super) struct Database {
 
 impl Database {
     pub(super) fn set_up(bed: &Testbed, mount: String, ttl: &str) -> Self {
-        let (host, port, password) = (bed.host(), free_port(), uuid::Uuid::new_v4().to_string());
+        let host = bed.host();
+        let port = free_port();
+        let password = uuid::Uuid::new_v4().to_string();
         let file = bed.cluster.dir().join(format!("redis-{mount}.conf"));
         let settings = format!("bind {host}\nport {port}\nrequirepass {password}\nsave \"\"\n");
         std::fs::write(&file, settings).expect("configuration of Redis");
@@ -62,7 +64,7 @@ impl Database {
         Request::new("GET", format!("{}/creds/reader", self.mount))
     }
 
-    /// The users that the cluster has made, once none of them `is_due` or `patience` is over.
+    /// Lists the users that the cluster created, once none satisfies `is_due` or `patience` has elapsed.
     fn users(&self, patience: Duration, is_due: impl Fn(&String) -> bool) -> BTreeSet<String> {
         let mut command = Command::new(program("redis-cli", "redis-tools"));
         command
@@ -131,7 +133,7 @@ impl Resource for Database {
     }
 }
 
-/// Short leases that nobody revokes. Users count too whose making was cut off, and of whom no client has heard.
+/// Short leases that expire without being revoked. The check also covers users whose creation was interrupted and that no client has seen.
 pub(super) struct Expiry(pub(super) Database);
 
 impl Workload for Expiry {
@@ -144,7 +146,7 @@ impl Workload for Expiry {
     }
 
     fn audit(&self, caller: &Caller<'_>, bed: &Testbed, patience: Duration) {
-        // Past the end of every lease, whatever the clock said when it was given out.
+        // Move the clocks past the expiry of every lease, whatever the skew was when it was issued.
         for node in bed.members() {
             bed.set_clock(node, MAX_SKEW + 15);
         }

@@ -1,8 +1,8 @@
-//! What clients do, and the checkers of what they saw: a file for each.
+//! The workloads, one per file. Each has its client operations and a checker for their history.
 //!
 //! Invariants
-//! - A checker is a function of the history of one key. Keys are given up after a while, so those histories are short.
-//! - An operation with an unknown outcome may explain what was seen; it is never required to have happened.
+//! - A checker is a function of the history of one key. Keys are retired after a while, so those histories are short.
+//! - An operation with an unknown outcome may explain an observation, but is never required to have happened.
 
 mod cas;
 mod leases;
@@ -32,7 +32,7 @@ use super::{
 };
 use crate::machine::wait_for;
 
-/// Steps after which a key is given up.
+/// The number of steps after which a key is retired.
 const STEPS_PER_KEY: u64 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -59,20 +59,20 @@ pub(super) enum Kind {
     Expiry,
 }
 
-/// What is wrong.
+/// The kind of problem that a checker found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Anomaly {
     NotLinearizable,
-    /// What was acknowledged, or seen, is missing later: for good, or in a stale read.
+    /// An acknowledged or observed value is missing later, either permanently or in a stale read.
     Lost,
     AppliedTwice,
-    /// Something is there that nobody has written, or that was refused.
+    /// A value exists that was never written, or whose write was rejected.
     Phantom,
     Resurrected,
     Leaked,
     Crash,
     Panic,
-    /// No violation, and no proof of the opposite.
+    /// The check found no violation, but could not prove that there is none.
     Undecided,
 }
 
@@ -93,7 +93,7 @@ impl fmt::Display for Anomaly {
 }
 
 impl Anomaly {
-    /// The last of `events` is the one where it showed.
+    /// Creates a finding with `events` as its proof. The last event is the one that revealed the anomaly.
     fn shown_by(self, why: &str, events: &[&Event]) -> Finding {
         let lines: Vec<_> = events.iter().map(ToString::to_string).collect();
         Finding {
@@ -112,19 +112,19 @@ pub(super) struct Finding {
 }
 
 trait Workload: Sync {
-    /// What must have succeeded for a history to mean something.
+    /// The kinds of operation that must each have succeeded for a history to be meaningful.
     fn functions(&self) -> &'static [&'static str];
 
-    /// One random operation. No other step has the same `id`; they count from 1.
+    /// Performs one random operation. `id` is unique for each step and counts from 1.
     fn step(&self, caller: &mut Caller<'_>, id: u64);
 
-    /// After the faults, once: looks at what is outside of the cluster, waiting at most `_patience` for it.
+    /// Inspects state outside the cluster, once after the faults. Waits at most `_patience` for that state to converge.
     fn audit(&self, _caller: &Caller<'_>, _bed: &Testbed, _patience: Duration) {}
 
-    /// After the faults, through every node: reads a key with this history. `None`: to be tried again.
+    /// Reads the key that has this history. Called through every node after the faults, and retried if it returns `None`.
     fn read_back(&self, caller: &mut Caller<'_>, key: u64, history: &[&Event]) -> Option<()>;
 
-    /// The first thing that is wrong in the history of one key.
+    /// Returns the first anomaly in the history of one key.
     fn check(&self, history: &[&Event]) -> Result<(), Finding>;
 }
 
@@ -139,7 +139,7 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// What it mounts is called `name`.
+    /// Sets up a workload. `name` is also the path of its mount.
     pub(super) fn set_up(kind: Kind, name: String, bed: &Testbed, journal: Journal) -> Self {
         let mount = name.clone();
         let workload: Box<dyn Workload> = match kind {
@@ -189,7 +189,7 @@ impl Running {
         }
     }
 
-    /// Whether every kind of operation has succeeded: any checker takes an empty history for valid.
+    /// Whether every kind of operation has succeeded. This matters because any checker accepts an empty history.
     pub(super) fn is_covered(&self) -> bool {
         let events = self.journal.events();
         self.workload
@@ -198,7 +198,7 @@ impl Running {
             .all(|f| events.iter().any(|event| event.is_ok(f)))
     }
 
-    /// The final reads. `patience` is for what the cluster does in the background.
+    /// Performs the final reads and the audit. `patience` limits the wait for the cluster's background work.
     pub(super) fn finish(&self, bed: &Testbed, patience: Duration) {
         let events = self.journal.events().clone();
         let caller = |node| Caller::new(&self.journal, node, bed.client(node), 0);
@@ -239,7 +239,7 @@ fn answered<'a>(history: &[&'a Event], functions: &[&str]) -> Vec<&'a Event> {
         .collect()
 }
 
-/// A counter that starts at `first`, and that each of `writes` raises by one. The first output of all `seen` is its value.
+/// Checks a version counter that starts at `first` and that each of `writes` increments. The first output of each event in `seen` is the counter's value.
 fn check_versions(
     seen: &[&Event],
     history: &[&Event],
@@ -248,16 +248,19 @@ fn check_versions(
 ) -> Result<(), Finding> {
     let mut made = BTreeSet::new();
     for event in seen {
-        let (version, is_write) = (event.output[0], writes.contains(&event.f));
+        let version = event.output[0];
+        let is_write = writes.contains(&event.f);
         let is_newer = |other: &&&Event| {
             other.precedes(event) && other.output[0] + u64::from(is_write) > version
         };
         if let Some(earlier) = seen.iter().find(is_newer) {
             return Err(Anomaly::Lost.shown_by("the version went back", &[earlier, event]));
         }
+
         if is_write && !made.insert(version) {
             return Err(Anomaly::Lost.shown_by("another write has made the same version", &[event]));
         }
+
         let possible = history
             .iter()
             .filter(|write| writes.contains(&write.f) && write.may_affect(event));
@@ -270,7 +273,7 @@ fn check_versions(
     Ok(())
 }
 
-/// What the cluster has given out, by the id of the step, for all clients to use.
+/// Items that the cluster has issued, keyed by step ID and shared by all clients.
 #[derive(Default)]
 struct Pool(Mutex<BTreeMap<u64, Value>>);
 
@@ -283,7 +286,7 @@ impl Pool {
         self.0.lock().unwrap().get(&id).cloned()
     }
 
-    /// One of the `newest`; sometimes none while there are fewer.
+    /// Picks one of the `newest` most recent items at random. May return `None` while there are fewer.
     fn recent(&self, caller: &mut Caller<'_>, newest: u64) -> Option<(u64, Value)> {
         let items = self.0.lock().unwrap();
         let (id, item) = items.iter().nth_back(caller.below(newest) as usize)?;

@@ -34,7 +34,7 @@ impl Workload for Register {
         let key = id / STEPS_PER_KEY * 2 + caller.below(2);
         let path = format!("{}/{key}", self.0);
         match caller.below(10) {
-            // Not everywhere: only one of the two checkers can judge deletes.
+            // Delete only some keys, because only one of the two checkers supports deletes.
             0 if key % 4 == 1 => caller
                 .call(("delete", key, 0), Request::new("DELETE", path), done)
                 .map(drop),
@@ -52,7 +52,7 @@ impl Workload for Register {
     fn read_back(&self, caller: &mut Caller<'_>, key: u64, _: &[&Event]) -> Option<()> {
         let request = Request::new("GET", format!("{}/{key}", self.0));
         let answer = caller.call(("read", key, 0), request, |status, body| match status {
-            // What is garbled counts as a value that nobody has written.
+            // A garbled value counts as one that was never written.
             200 => Some(vec![body["data"]["value"].as_u64().unwrap_or(u64::MAX)]),
             404 => Some(vec![ABSENT]),
             _ => None,

@@ -1,6 +1,6 @@
-//! What is valid from its creation to its revocation and never again: tokens, mounts, leases.
+//! Checks resources that are valid from creation until revocation, and never again: tokens, mounts and leases.
 //!
-//! A `probe` gives whether it is valid. Some probes write (a renewal), so that they race with the revocation.
+//! The output of a `probe` is whether the resource is valid. Some probes are writes, such as a renewal, so that they race with the revocation.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use crate::suite::{
     testbed::Testbed,
 };
 
-/// One kind of such things. An item is what `create` gave.
+/// A kind of revocable resource. An item is the value that `create` returned.
 pub(super) trait Resource: Sync {
     fn create(&self, caller: &mut Caller<'_>, key: u64) -> Option<Value>;
     fn probe(&self, item: &Value, writes: bool) -> Request;
-    /// What the answer to a probe means.
+    /// Interprets the response to a probe. `None` if it is inconclusive.
     fn is_valid(&self, status: u16, body: &Value) -> Option<bool>;
     fn revoke(&self, item: &Value) -> Request;
     /// See [`Workload::audit`].
@@ -97,7 +97,7 @@ pub(super) fn shows_end(event: &Event) -> bool {
     event.is_ok("revoke") || event.output == [0]
 }
 
-/// Half of them are revoked through their parent.
+/// Tokens, half of which are revoked through their parent.
 pub(super) struct Tokens;
 
 impl Tokens {

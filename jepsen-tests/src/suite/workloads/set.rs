@@ -1,4 +1,4 @@
-//! Sets that only grow: names in a folder. Unlike in a register, no later write hides one that was lost.
+//! Grow-only sets, stored as names in a folder. Unlike in a register, a later write cannot hide a lost one.
 
 use serde_json::json;
 

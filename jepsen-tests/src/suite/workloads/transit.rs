@@ -1,7 +1,6 @@
-//! Transit keys, made by whoever encrypts first and rotated by all. A version that is lost, or made twice, leaves ciphertext
-//! that nobody can decrypt.
+//! Transit keys that the first encryption creates and all clients rotate. A key version that is lost or created twice leaves ciphertext that cannot be decrypted.
 //!
-//! `encrypt` and `rotate` give the key's version, `decrypt` whether the plaintext came back.
+//! The output of `encrypt` and `rotate` is the key's version. That of `decrypt` is whether the plaintext matched.
 
 use serde_json::{Value, json};
 
@@ -39,7 +38,7 @@ impl Transit {
     }
 }
 
-/// Twenty digits are base64 as they stand.
+/// The plaintext for step `id`. Twenty digits are valid base64 without encoding.
 fn plaintext(id: u64) -> String {
     format!("{id:020}")
 }
@@ -50,7 +49,8 @@ impl Workload for Transit {
     }
 
     fn step(&self, caller: &mut Caller<'_>, id: u64) {
-        let (mount, key) = (&self.mount, id / STEPS_PER_KEY);
+        let mount = &self.mount;
+        let key = id / STEPS_PER_KEY;
         match (caller.below(10), self.ciphertexts.recent(caller, 8)) {
             (0..2, _) => {
                 let request = Request::put(format!("{mount}/keys/k{key}/rotate"), json!({}));

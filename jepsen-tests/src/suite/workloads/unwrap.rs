@@ -1,5 +1,4 @@
-//! Wrapping tokens, for which clients race: exactly one gets the secret. An `unwrap` gives the secret, which is the key, or
-//! nothing.
+//! Clients race to unwrap wrapping tokens, and exactly one must get the secret. The output of `unwrap` is the secret, which equals the key, or empty if the token was already used.
 
 use serde_json::json;
 
@@ -58,6 +57,7 @@ impl Workload for Unwrap {
                     .shown_by("the secret was given out more than once", &winners));
             }
         };
+
         if losers
             .iter()
             .any(|loser| !takers.iter().any(|taker| taker.may_affect(loser)))
