@@ -1,6 +1,6 @@
 //! The cubbyhole: key/value secrets visible only to the token that wrote them. They never have a lease.
 //!
-//! Stored as those of key/value version 1, in a folder that is named after the token's owner.
+//! Secrets are stored in the format of KV version 1, in a folder named after the token's owner.
 
 use strongroom_kit::{
     Cx, Data, Endpoints, Failure, KeyList, Response, UntypedParams, delete, list, read, write,
@@ -21,7 +21,7 @@ pub(crate) fn endpoints() -> Endpoints {
     ])
 }
 
-/// Where the caller's `path` is stored.
+/// Returns the storage path of `path` in the caller's cubbyhole.
 fn storage_path(cx: Cx<'_>, path: &str) -> Result<String, Failure> {
     let caller = cx.request.caller.ok_or(Failure::Denied)?;
     if caller.owner.is_empty() {

@@ -1,8 +1,8 @@
-//! Key/value, version 1: one JSON object for each path, the last write wins.
+//! The KV secrets engine, version 1: one JSON object per path, and the last write wins.
 //!
 //! Invariants
-//! - A secret is stored at its own path, as the JSON object that was sent, numbers digit by digit; a read gives out that text.
-//! - A write reads nothing, so it has no condition and never fails as `Overtaken`.
+//! - A secret is stored at its own path as the JSON object of the request, with every digit of its numbers. A read returns that text.
+//! - A write reads nothing, so it has no precondition and never fails with [`Failure::Overtaken`].
 
 use memchr::memchr_iter;
 use schemars::JsonSchema;
@@ -30,10 +30,10 @@ pub(crate) struct KvSecretPath {
     pub(crate) path: String,
 }
 
-/// Secrets are wrapped by the HSM, in a mount for which that was asked.
+/// Secrets are seal-wrapped in mounts that have seal wrap enabled.
 pub(crate) const SEAL_WRAPPED: bool = true;
 
-/// Whether a secret can be there: it has a name, and a name does not end in a slash.
+/// Whether `path` can name a secret. An empty path and one that ends in a slash are folders.
 pub(crate) fn is_secret_path(path: &str) -> bool {
     !path.is_empty() && !path.ends_with('/')
 }
@@ -48,7 +48,7 @@ async fn read_secret(cx: Cx<'_>, KvSecretPath { path }: KvSecretPath) -> Result<
     })
 }
 
-/// The text of a secret.
+/// Returns the stored JSON text of a secret, or [`Failure::NotFound`].
 pub(crate) async fn load_secret(cx: Cx<'_>, path: &str) -> Result<ZeroizingVec, Failure> {
     if !is_secret_path(path) {
         return Err(Failure::NotFound);
@@ -57,9 +57,9 @@ pub(crate) async fn load_secret(cx: Cx<'_>, path: &str) -> Result<ZeroizingVec, 
     data.ok_or(Failure::NotFound)
 }
 
-/// Seconds after which a reader should ask again, if the secret says so: `ttl`, or else the older `lease`.
+/// Returns the refresh interval that a secret suggests to readers: its `ttl` field, or else the older `lease`.
 ///
-/// `stored` is the text that [`store()`] made, so a name in it is written one way only: a secret without these two is not parsed.
+/// `stored` was written by [`store_secret`], so each field name has only one spelling. A byte search can therefore skip parsing for a secret that has neither field.
 fn lease_duration_secs(stored: &[u8]) -> Result<Option<u64>, Failure> {
     let mut from_quotes = memchr_iter(b'"', stored).filter_map(|offset| stored.get(offset..));
     if !from_quotes.any(|text| text.starts_with(br#""ttl""#) || text.starts_with(br#""lease""#)) {
@@ -70,7 +70,7 @@ fn lease_duration_secs(stored: &[u8]) -> Result<Option<u64>, Failure> {
     Ok(field.and_then(duration::from_json))
 }
 
-/// A stored secret; `null` has no fields.
+/// Parses a stored secret. `null` is treated as an empty object.
 pub(crate) fn parse_secret(stored: &[u8]) -> Result<RequestFields, Failure> {
     let data: Option<serde_json::Map<_, _>> = serde_json::from_slice(stored)
         .map_err(|_| Failure::Internal("a stored secret is not a JSON object".to_owned()))?;
@@ -91,7 +91,6 @@ async fn secret_exists(
     has_secret(cx, &path.path).await
 }
 
-/// Whether there is a secret.
 pub(crate) async fn has_secret(cx: Cx<'_>, path: &str) -> Result<bool, Failure> {
     Ok(is_secret_path(path) && cx.store.exists(path, SEAL_WRAPPED).await?)
 }
@@ -106,7 +105,7 @@ async fn write_secret(
     store_secret(cx, path.path)
 }
 
-/// Stores all that was sent.
+/// Stores all fields of the request body as the secret at `path`.
 pub(crate) fn store_secret(cx: Cx<'_>, path: String) -> Result<(), Failure> {
     if cx.request.fields.is_empty() {
         return Err(Failure::bad_request("missing data fields"));
@@ -116,7 +115,7 @@ pub(crate) fn store_secret(cx: Cx<'_>, path: String) -> Result<(), Failure> {
     Ok(())
 }
 
-/// As in Vault, removing a folder succeeds and does nothing.
+/// Deletes a secret. As in Vault, deleting a folder succeeds and does nothing.
 pub(crate) async fn delete_secret(
     cx: Cx<'_>,
     KvSecretPath { path }: KvSecretPath,

@@ -1,6 +1,6 @@
-//! The secrets engines of Strongroom: what answers below a mount. Each is a table of endpoints, and knows nothing but the kit.
+//! The secrets engines of Strongroom, which handle the requests below a mount. Each is a table of endpoints, and reaches the server only through the kit.
 //!
-//! In `recorded/` are requests with the answers of a real server; every engine must give the same.
+//! `recorded/` holds requests with the responses of a real server, which every engine must reproduce.
 #![cfg_attr(
     test,
     allow(
@@ -32,7 +32,7 @@ pub use self::{
     tables::{kinds, table},
 };
 
-/// Stores what `strongroom operator import` cannot set through an endpoint. No request uses it.
+/// Stores data that `strongroom operator import` cannot set through an endpoint. No request handler uses it.
 pub mod import {
     pub use crate::{
         kv_v2::import::{KvActor, KvHistory, KvVersion, kv_history, kv_v1_secret, kv_version_data},

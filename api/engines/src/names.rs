@@ -2,7 +2,7 @@
 
 use strongroom_kit::{Failure, table::is_generic_name};
 
-/// For names in paths that may hold an `@` too: Vault's "generic name with at".
+/// Checks a name that may also contain `@`, like Vault's "generic name with at" path pattern.
 pub(crate) fn check_name_with_at(name: &str) -> Result<(), Failure> {
     if is_generic_name(&name.replace('@', "-")) {
         Ok(())

@@ -1,9 +1,9 @@
-//! `rabbitmq`: users of a broker that live as long as a lease, made through its management API.
+//! The RabbitMQ secrets engine: creates broker users through the management API, and deletes them when their leases expire or are revoked.
 //!
 //! Invariants
-//! - A user is announced before it is made, so that one whose request is cut off is removed all the same.
-//! - A user that exists is not taken over: the broker would replace its password, and the lease's end would remove it.
-//! - The broker's password is seal-wrapped and never shown. Every change of the connection must bring it again.
+//! - A pending lease is committed before its user is created, so the user is deleted even if the request is interrupted.
+//! - An existing user is never reused: the broker would replace its password, and revoking the lease would delete it.
+//! - The administrator's password is seal-wrapped and never returned. Every update of the connection must supply it again.
 
 use std::collections::BTreeMap;
 
@@ -92,7 +92,7 @@ impl RabbitMqConnection {
         (url, ServerTrust::from_ca_pem(&self.tls_ca))
     }
 
-    /// The status. Bodies are not passed on: they may repeat what was sent.
+    /// Sends `call` as the administrator and returns the status code. The response body is discarded, because it may echo the request.
     async fn send(&self, call: OutboundRequest<'_>) -> Result<u16, Failure> {
         let pending_response = call
             .basic_auth(&self.username, self.password.reveal())
@@ -139,12 +139,14 @@ impl RabbitMqConnection {
             password: &'a Secret,
             tags: &'a str,
         }
+
         let name = user.username.as_str();
         let body = RabbitMqUserBody {
             password: &user.password,
             tags: &role.tags,
         };
         self.put("create the user", &["users", name], &body).await?;
+
         for (vhost, permissions) in &role.vhosts {
             self.put(
                 "grant the role's vhosts",
@@ -153,6 +155,7 @@ impl RabbitMqConnection {
             )
             .await?;
         }
+
         for (vhost, exchanges) in &role.vhost_topics {
             for (exchange, RabbitMqTopicPermissions { write, read }) in exchanges {
                 let permissions = json!({"exchange": exchange, "write": write, "read": read});
@@ -189,10 +192,8 @@ async fn configure_connection(cx: Cx<'_>, connection: RabbitMqConnection) -> Res
             "connection_uri, username and password must be set",
         ));
     }
-    let (is_extended, level) = (
-        connection.parse_username_template()?.is_extended(),
-        cx.store.feature_level(),
-    );
+    let is_extended = connection.parse_username_template()?.is_extended();
+    let level = cx.store.feature_level();
     strongroom_kit::Feature::VaultSettings.require_for("username_template", is_extended, level)?;
     if connection.verify_connection != Some(false) {
         connection.verify_login().await?;
@@ -276,7 +277,7 @@ async fn write_role(cx: Cx<'_>, params: WriteRabbitMqRoleRequest) -> Result<(), 
     cx.store.put(&params.name, &role)
 }
 
-/// Go clients encode an empty map as `null`.
+/// Parses a field whose value is JSON text. `null` yields the default, because Go clients encode an empty map that way.
 fn parse_json_field<T: DeserializeOwned + Default>(field: &str, json: &str) -> Result<T, Failure> {
     if json.trim().is_empty() {
         return Ok(T::default());
@@ -307,16 +308,18 @@ async fn generate_credentials(
     let role = cx.store.get::<RabbitMqRole>(&name).await?;
     let role = role.ok_or_else(|| Failure::BadRequest(format!("unknown role: {name}")))?;
     let connection = RabbitMqConnection::load(cx).await?;
-    // A name with a colon cannot log in by HTTP.
+
+    // A username with a colon cannot log in with HTTP basic authentication.
     let display_name = cx
         .request
         .caller
-        .map_or("", |display_name| display_name.display_name)
+        .map_or("", |caller| caller.display_name)
         .replace(':', "-");
     let fields = [("DisplayName", display_name.as_str()), ("RoleName", &name)];
     let username = connection
         .parse_username_template()?
         .render(&fields, cx.request.now_ms)?;
+
     let status = connection.get_user_status(&username).await?;
     if status != NOT_FOUND {
         check_status("look up the user", status)?;
@@ -324,6 +327,7 @@ async fn generate_credentials(
             "the user exists already; username_template must generate a unique name each time",
         ));
     }
+
     let user = RabbitMqCredentialsResponse {
         username: username.clone(),
         password: cx
@@ -353,7 +357,7 @@ async fn revoke_credentials(cx: Cx<'_>, lease_data: RabbitMqLeaseData) -> Result
         .send(OutboundRequest::delete(&url, &trust))
         .await?
     {
-        // It is gone only if it is the broker that says so.
+        // A 404 proves that the user is gone only if it comes from the broker, which a successful login confirms.
         NOT_FOUND => connection.verify_login().await,
         status => check_status("delete the user", status),
     }

@@ -1,4 +1,4 @@
-//! Runs the requests in `recorded/` and compares the answers with those of the real server.
+//! Replays the requests in `recorded/` and compares the responses with those of the real server.
 
 #[path = "../../identity/src/recorded.rs"]
 mod runner;

@@ -16,7 +16,7 @@ pub(crate) static TOTP: LazyLock<Endpoints> = LazyLock::new(totp::endpoints);
 pub(crate) static TRANSIT: LazyLock<Endpoints> = LazyLock::new(transit::endpoints);
 static PKI: LazyLock<Endpoints> = LazyLock::new(strongroom_pki::endpoints);
 
-/// The table for a mount of type `kind` with these options; `None` if there is no such engine.
+/// Returns the endpoints of a mount of type `engine_type` with these options, or `None` if there is no such engine.
 #[must_use]
 pub fn table(
     engine_type: &str,
@@ -37,7 +37,7 @@ pub fn table(
     }
 }
 
-/// Every engine, under the name by which operators enable it.
+/// Returns every engine, with the name by which operators enable it.
 #[must_use]
 pub fn kinds() -> [(&'static str, &'static Endpoints); 8] {
     [

@@ -1,8 +1,8 @@
-//! Who wrote and deleted the versions of a secret: `created_by`, `deleted_by` and `last_updated_by` in its metadata.
+//! Records which callers wrote and deleted the versions of a secret: `created_by`, `deleted_by` and `last_updated_by` in its metadata.
 //!
-//! It costs a read and a write for each change, so it is a record of its own, which only mounts with `record_attribution` have.
+//! Attribution costs a read and a write per change, so it is a separate record that exists only in mounts with `record_attribution`.
 //!
-//! Invariant: that setting is never turned off, so a record misses no change that came after it.
+//! Invariant: that setting cannot be disabled, so a record covers every change since it was created.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +12,9 @@ use strongroom_kit::{Cx, Failure, Operation, StoredRecord};
 
 use super::{KvConfig, KvKeyMetadata};
 
-/// Versions with an attribution. The record is one Raft entry: without a bound, a high `max_versions` would make a secret unwritable.
+/// Maximum number of versions with an attribution. The record is one Raft entry: without a bound, a high `max_versions` would make a secret unwritable.
 const MAX_ATTRIBUTED_VERSIONS: usize = 500;
-/// Characters of a display name that are kept.
+/// Display names are truncated to this many characters.
 pub(super) const MAX_ACTOR_CHARS: usize = 128;
 
 /// The caller that made a change.
@@ -32,7 +32,7 @@ pub(super) struct KvAttribution {
     pub(super) operation: String,
 }
 
-/// The attributions of one secret; the maps are by version.
+/// The attributions of one secret. The maps are keyed by version number.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct KvAttributions {
@@ -45,17 +45,17 @@ impl StoredRecord for KvAttributions {
     const FOLDER: &str = "./attribution";
 }
 
-/// What a request has done to a secret.
+/// A change that a request made to the versions of a secret.
 #[derive(Clone, Copy)]
 pub(super) enum KvVersionEvent<'a> {
-    /// It has added the current version.
+    /// The request added the current version.
     Created,
     Deleted(&'a [u64]),
     Undeleted(&'a [u64]),
 }
 
 impl KvAttributions {
-    /// `None`: the mount does not record them.
+    /// Loads the attributions of a secret. Returns `None` if the mount does not record them.
     pub(super) async fn load(
         cx: Cx<'_>,
         config: &KvConfig,
@@ -67,7 +67,7 @@ impl KvAttributions {
         Ok(Some(cx.store.get(path).await?.unwrap_or_default()))
     }
 
-    /// Stores those of the newest versions of `key`.
+    /// Stores the record, without the attributions of pruned versions and of those beyond the newest [`MAX_ATTRIBUTED_VERSIONS`].
     pub(super) fn save(
         mut self,
         cx: Cx<'_>,
@@ -84,7 +84,7 @@ impl KvAttributions {
     }
 }
 
-/// Attributes `event` to the caller. The request has saved the key already.
+/// Attributes `event` to the caller. The request must already have saved the secret's metadata.
 pub(super) async fn record_event(
     cx: Cx<'_>,
     path: &str,
@@ -92,6 +92,7 @@ pub(super) async fn record_event(
 ) -> Result<(), Failure> {
     let key: KvKeyMetadata = cx.store.get_or_not_found(path).await?;
     let mut attributions: KvAttributions = cx.store.get(path).await?.unwrap_or_default();
+
     let is_new = key.current_version == 1 && key.settings_version == 0;
     let operation = match (event, cx.request.operation) {
         (KvVersionEvent::Undeleted(_), _) => "undelete",
@@ -100,6 +101,7 @@ pub(super) async fn record_event(
         (KvVersionEvent::Created, _) if is_new => "create",
         _ => "update",
     };
+
     let caller = cx.request.caller;
     let entity_id = caller.map_or("", |caller| caller.entity_id);
     let actor = caller.map_or("", |caller| caller.display_name);
@@ -109,6 +111,7 @@ pub(super) async fn record_event(
         entity_id: entity_id.to_owned(),
         operation: operation.to_owned(),
     };
+
     match event {
         KvVersionEvent::Created => {
             attributions
@@ -128,6 +131,7 @@ pub(super) async fn record_event(
             }
         }
     }
+
     attributions.last_updated_by = Some(attribution);
     attributions.save(cx, path, &key)
 }

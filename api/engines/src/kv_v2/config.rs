@@ -9,13 +9,13 @@ use strongroom_kit::{Cx, Data, Failure, Feature, Seconds, StoredRecord, duration
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct KvConfig {
-    /// 0: as many as a secret says.
+    /// Number of versions to keep. 0 leaves it to each secret's `max_versions`.
     pub(super) max_versions: u32,
     pub(super) cas_required: bool,
     pub(super) metadata_cas_required: bool,
-    /// 0: no such limit.
+    /// Age at which versions are soft-deleted. 0 sets no limit for the mount.
     delete_version_after: Seconds,
-    /// Versions are never deleted by time, whatever a secret says.
+    /// Disables timed deletion, including the `delete_version_after` of individual secrets.
     never_delete: bool,
     /// See `attribution.rs`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -31,11 +31,13 @@ impl KvConfig {
         Ok(cx.store.get_cached("").await?.unwrap_or_default())
     }
 
-    /// When a version is deleted that comes to life now, in milliseconds; `of_secret` is what the secret says.
+    /// Returns when a version that is created or undeleted now is to be soft-deleted, if ever. `secret_limit` is the secret's own `delete_version_after`.
     pub(super) fn deletion_time_ms(&self, now_ms: u64, secret_limit: Seconds) -> Option<u64> {
+        if self.never_delete {
+            return None;
+        }
         let limits = [self.delete_version_after, secret_limit];
-        let limits = limits.into_iter().filter(|limit| limit.0 > 0);
-        let shortest = limits.min().filter(|_| !self.never_delete)?;
+        let shortest = limits.into_iter().filter(|limit| limit.0 > 0).min()?;
         Some(now_ms.saturating_add(shortest.0.saturating_mul(1000)))
     }
 }
@@ -97,20 +99,27 @@ pub(super) async fn update_config(
     params: UpdateKvConfigRequest,
 ) -> Result<(), Failure> {
     let mut config = Arc::unwrap_or_clone(KvConfig::load(cx).await?);
+
     if let Some(delete_after) = params.delete_version_after {
-        let (is_negative, delete_after) = parse_signed_duration(&delete_after).ok_or_else(|| {
+        let delete_after = parse_signed_duration(&delete_after).ok_or_else(|| {
             Failure::bad_request(
-                "Field validation failed: error converting input for field \"delete_version_after\": expected seconds, or a duration such \
-                 as 1h30m",
+                "Field validation failed: error converting input for field \
+                 \"delete_version_after\": expected seconds, or a duration such as 1h30m",
             )
         })?;
-        config.never_delete = is_negative;
-        config.delete_version_after = Seconds(if is_negative { 0 } else { delete_after });
+        config.never_delete = delete_after.is_negative;
+        config.delete_version_after = Seconds(if delete_after.is_negative {
+            0
+        } else {
+            delete_after.seconds
+        });
     }
+
     config.cas_required = params.cas_required.unwrap_or(config.cas_required);
     config.max_versions = params.max_versions.unwrap_or(config.max_versions);
     let required = params.metadata_cas_required;
     config.metadata_cas_required = required.unwrap_or(config.metadata_cas_required);
+
     if let Some(record_attribution) = params.record_attribution {
         if config.record_attribution && !record_attribution {
             return Err(Failure::bad_request(
@@ -124,16 +133,27 @@ pub(super) async fn update_config(
         )?;
         config.record_attribution = record_attribution;
     }
+
     cx.store.put("", &config)
 }
 
-/// Whether a time span is below zero, and how long it is.
-fn parse_signed_duration(text: &str) -> Option<(bool, u64)> {
+struct KvSignedDuration {
+    /// False for `-0`.
+    is_negative: bool,
+    /// The absolute value.
+    seconds: u64,
+}
+
+/// Parses a duration with an optional minus sign. An empty string is 0.
+fn parse_signed_duration(text: &str) -> Option<KvSignedDuration> {
     let text = text.trim();
     let magnitude = text.strip_prefix('-').unwrap_or(text);
     let seconds = match magnitude {
         "" if text.is_empty() => 0,
         magnitude => duration::parse(magnitude)?,
     };
-    Some((magnitude.len() < text.len() && seconds > 0, seconds))
+    Some(KvSignedDuration {
+        is_negative: magnitude.len() < text.len() && seconds > 0,
+        seconds,
+    })
 }

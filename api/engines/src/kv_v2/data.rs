@@ -1,4 +1,4 @@
-//! Secrets and their versions.
+//! Endpoints that read, write, patch, delete, undelete and destroy the versions of a secret.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ type KvObject = Map<String, Value>;
 
 /// A version of a secret.
 #[derive(JsonSchema)]
-#[expect(dead_code, reason = "documentation: see `with_metadata`")]
+#[expect(dead_code, reason = "schema only: see `response_with_metadata`")]
 pub(super) struct KvSecretResponse {
     /// Key/value pairs of the secret. `null` if the version is deleted or destroyed.
     data: Option<KvObject>,
@@ -32,7 +32,7 @@ pub(super) struct KvSecretResponse {
 
 /// The keys of a version of a secret, without their values.
 #[derive(JsonSchema)]
-#[expect(dead_code, reason = "documentation: see `with_metadata`")]
+#[expect(dead_code, reason = "schema only: see `response_with_metadata`")]
 pub(super) struct KvSubkeysResponse {
     /// Metadata of the version.
     metadata: KvVersionResponse,
@@ -40,7 +40,7 @@ pub(super) struct KvSubkeysResponse {
     subkeys: Option<KvObject>,
 }
 
-/// `data`, under that name or another, as it is stored, beside what is known of the version. A 404 if there are none.
+/// Builds a response from the version's metadata and the JSON text `data`, which is inserted unparsed under `field_name`. Without `data`, the status is 404.
 fn response_with_metadata(
     field_name: &str,
     data: Option<&ZeroizingVec>,
@@ -113,14 +113,15 @@ pub(super) async fn read_subkeys(
     response_with_metadata("subkeys", subkeys_json.as_ref(), &info)
 }
 
-/// `depth` levels of the names in `data`.
+/// Returns the keys of `data` down to `depth` levels, with `null` in place of values. A `depth` of 0 means no limit.
 fn subkeys(data: &KvObject, depth: u32) -> Value {
     let entries = data.iter().map(|(name, value)| {
-        let nested = value.as_object().filter(|nested| !nested.is_empty());
-        let nested = nested.filter(|_| depth != 1);
-        let nested = nested.map_or(Value::Null, |nested| {
-            subkeys(nested, depth.saturating_sub(1))
-        });
+        let nested = match value.as_object() {
+            Some(object) if !object.is_empty() && depth != 1 => {
+                subkeys(object, depth.saturating_sub(1))
+            }
+            _ => Value::Null,
+        };
         (name.clone(), nested)
     });
     entries.collect()
@@ -128,7 +129,7 @@ fn subkeys(data: &KvObject, depth: u32) -> Value {
 
 /// A new version of a secret.
 #[derive(JsonSchema)]
-#[expect(dead_code, reason = "documentation: the data are taken as they come")]
+#[expect(dead_code, reason = "schema only: handlers read the raw fields")]
 pub(super) struct WriteKvSecretRequest {
     /// Key/value pairs of the secret.
     data: KvObject,
@@ -140,13 +141,13 @@ pub(super) struct WriteKvSecretRequest {
 
 /// Write options.
 #[derive(JsonSchema)]
-#[expect(dead_code, reason = "documentation")]
+#[expect(dead_code, reason = "schema only")]
 struct KvWriteOptions {
     /// Check-and-set: the write succeeds only if this is the current version. 0 requires that the secret has no version.
     cas: Option<u64>,
 }
 
-/// What is in the body besides, for a warning.
+/// Returns the names of the body fields that a write ignores, for a warning.
 fn unknown_fields(cx: Cx<'_>) -> Vec<String> {
     let is_known = |name: &str, value| match name {
         "data" | "options" | "path" => true,
@@ -158,8 +159,7 @@ fn unknown_fields(cx: Cx<'_>) -> Vec<String> {
     unknown.map(|(name, _)| name.clone()).collect()
 }
 
-/// A field of the body that is an object, `null`, or a list of objects: PHP and Lua encode an empty object as `[]`, and HCL 1 wraps an
-/// object in a list.
+/// Returns a body field that must be an object, `null`, or a list of objects. Lists are accepted because PHP and Lua encode an empty object as `[]`, and HCL 1 wraps an object in a list.
 fn object_field<'a>(cx: Cx<'a>, name: &str) -> Result<Option<&'a Value>, Failure> {
     match cx.request.fields.get(name) {
         value @ (None | Some(Value::Object(_) | Value::Null)) => Ok(value),
@@ -170,7 +170,7 @@ fn object_field<'a>(cx: Cx<'a>, name: &str) -> Result<Option<&'a Value>, Failure
     }
 }
 
-/// The fields of a list of objects; of two with the same name the last counts.
+/// Merges a list of objects into one. For a duplicate name, the last value wins.
 fn flatten_objects(objects: &[Value]) -> RequestFields {
     let fields = objects.iter().filter_map(Value::as_object).flatten();
     let fields = fields.map(|(name, value)| (name.clone(), value.clone()));
@@ -181,7 +181,7 @@ fn data_field(cx: Cx<'_>) -> Result<&Value, Failure> {
     object_field(cx, "data")?.ok_or_else(|| Failure::bad_request("no data provided"))
 }
 
-/// Checks that the request knows which version it follows, if it says so or must.
+/// Checks `options.cas` against the current version. It may be omitted unless the mount or the secret has `cas_required`.
 fn check_cas(cx: Cx<'_>, config: &KvConfig, key: &KvKeyMetadata) -> Result<(), Failure> {
     let cas = match object_field(cx, "options")? {
         Some(Value::Array(list)) => list.iter().rev().find_map(|options| options.get("cas")),
@@ -206,7 +206,7 @@ fn check_cas(cx: Cx<'_>, config: &KvConfig, key: &KvKeyMetadata) -> Result<(), F
     Ok(())
 }
 
-/// As Vault reads it: `null` is 0 and not nothing.
+/// Converts `value` to an integer as Vault does. In particular, `null` counts as 0, not as an omitted field.
 fn lenient_integer(value: &Value) -> Option<i64> {
     match value {
         Value::Null => Some(0),
@@ -231,10 +231,12 @@ pub(super) async fn write_secret(
         Some(list) => response::object_to_json_bytes(&flatten_objects(list))?,
         None => response::value_to_json_bytes(data)?,
     };
+
     let config = KvConfig::load(cx).await?;
     let key = KvKeyMetadata::find(cx, &path).await?.unwrap_or_default();
     check_cas(cx, &config, &key)?;
     let info = key.add_version(cx, &config, &path, data)?;
+
     if config.record_attribution {
         Box::pin(attribution::record_event(
             cx,
@@ -243,6 +245,7 @@ pub(super) async fn write_secret(
         ))
         .await?;
     }
+
     Ok(Response::from_data(&info)?.with_unknown_fields_warning(&unknown_fields(cx)))
 }
 
@@ -255,12 +258,14 @@ pub(super) async fn patch_secret(
     let KvLoadedVersion { key, info, data } = KvKeyMetadata::load_version(cx, &path, 0).await?;
     let config = KvConfig::load(cx).await?;
     check_cas(cx, &config, &key)?;
+
     let Some(current_data) = data else {
         return Ok(Response {
             status: Some(404),
             ..Response::from_data(&info)?
         });
     };
+
     let list = changes.as_array().map(|list| flatten_objects(list));
     let data = match list.as_deref().or(changes.as_object()) {
         Some(changes) => {
@@ -269,6 +274,7 @@ pub(super) async fn patch_secret(
         }
         None => response::to_json_bytes(changes)?,
     };
+
     let info = Arc::unwrap_or_clone(key).add_version(cx, &config, &path, data)?;
     if config.record_attribution {
         Box::pin(attribution::record_event(
@@ -278,10 +284,11 @@ pub(super) async fn patch_secret(
         ))
         .await?;
     }
+
     Ok(Response::from_data(&info)?.with_unknown_fields_warning(&unknown_fields(cx)))
 }
 
-/// `old` with `changes`, as a JSON merge patch has them (RFC 7396).
+/// Applies `changes` to `target` as a JSON merge patch (RFC 7396).
 fn merge_patch(target: &KvObject, changes: &KvObject) -> KvObject {
     let unchanged = target
         .iter()
@@ -310,9 +317,8 @@ pub(super) async fn delete_latest_version(
     let Some(latest) = key.find_version_mut(key.current_version) else {
         return Ok(());
     };
-    let deleted = latest
-        .delete(cx.request.now_ms)
-        .then_some(key.current_version);
+    let was_live = latest.delete(cx.request.now_ms);
+    let deleted = was_live.then_some(key.current_version);
     key.save(cx, &path)?;
     record_attribution(cx, &path, deleted.as_slice(), KvVersionEvent::Deleted).await
 }
@@ -355,8 +361,9 @@ pub(super) async fn destroy_versions(cx: Cx<'_>, params: KvVersionsRequest) -> R
     update_versions(cx, &params, change).await.map(drop)
 }
 
-/// Changes those of the chosen versions that are there and not destroyed. `change` gets the secret's `delete_version_after`, and a number.
-/// Returns the numbers for which it has returned true.
+/// Applies `change` to each requested version that exists and is not destroyed, and returns the version numbers for which it returned true.
+///
+/// The arguments of `change` are the secret's `delete_version_after`, the version number and the version.
 async fn update_versions(
     cx: Cx<'_>,
     params: &KvVersionsRequest,
@@ -366,7 +373,8 @@ async fn update_versions(
     let Some(mut key) = KvKeyMetadata::find(cx, &params.path).await? else {
         return Ok(changed);
     };
-    let (numbers, delete_after) = (params.versions.iter(), key.settings.delete_version_after);
+    let numbers = params.versions.iter();
+    let delete_after = key.settings.delete_version_after;
     for number in numbers.filter_map(|number| u64::try_from(*number).ok()) {
         let version = key.find_version_mut(number);
         if version
@@ -379,7 +387,7 @@ async fn update_versions(
     Ok(changed)
 }
 
-/// Records who has `changed` these versions, if the mount records that.
+/// Attributes the change of the `changed` versions to the caller, if the mount has `record_attribution`.
 async fn record_attribution<'a>(
     cx: Cx<'_>,
     path: &str,

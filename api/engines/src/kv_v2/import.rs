@@ -1,6 +1,6 @@
-//! Secrets of another server, with their version numbers and times.
+//! Imports secrets from another server, preserving their version numbers and timestamps.
 //!
-//! The data of each version are a write of their own, so that a long history is never in memory as a whole.
+//! The data of each version is a separate write, so that a long history is never in memory as a whole.
 
 use serde::de::IgnoredAny;
 use strongroom_kit::{Cx, Failure, Seconds, StorageWrite, ZeroizingVec, fields::StringMap};
@@ -15,47 +15,47 @@ use super::{
 /// The caller that made a change.
 #[derive(Debug, Default)]
 pub struct KvActor {
-    /// Display name of its token.
+    /// Display name of the caller's token.
     pub display_name: String,
-    /// Its ID in client counts.
+    /// The caller's ID in client counts.
     pub client_id: String,
-    /// Empty if it had no entity.
+    /// The caller's entity ID. Empty if it had no entity.
     pub entity_id: String,
-    /// Such as `create` or `update`.
+    /// Type of change, such as `create` or `update`.
     pub operation: String,
 }
 
 /// A version without its data. Times are milliseconds since the Unix epoch.
 #[derive(Debug, Default)]
 pub struct KvVersion {
-    /// When it was written.
+    /// Creation time.
     pub created: u64,
-    /// When it was or will be soft-deleted.
+    /// Time at which the version was or will be soft-deleted.
     pub deletion: Option<u64>,
-    /// Unless this is set, it needs [`kv_version_data`].
+    /// Whether the data was destroyed. If not, it must be stored with [`kv_version_data`].
     pub destroyed: bool,
-    /// Who wrote it.
+    /// The caller that wrote the version.
     pub created_by: Option<KvActor>,
-    /// Who deleted it.
+    /// The caller that deleted the version.
     pub deleted_by: Option<KvActor>,
 }
 
 /// A secret of KV version 2 without its data. Times are milliseconds since the Unix epoch.
 #[derive(Debug, Default)]
 pub struct KvHistory {
-    /// Consecutive, and the last is `current_version`.
+    /// Consecutive versions, oldest first. The last one has the number `current_version`.
     pub versions: Vec<KvVersion>,
-    /// 0 if it only has metadata.
+    /// Number of the latest version. 0 if the secret only has metadata.
     pub current_version: u64,
-    /// 0 until a version has been pruned.
+    /// Number of the oldest retained version. 0 until a version has been pruned.
     pub oldest_version: u64,
-    /// When it was created.
+    /// Creation time of the secret.
     pub created: u64,
-    /// When it was last changed.
+    /// Time of the last change.
     pub updated: u64,
-    /// Who changed it last.
+    /// The caller that made the last change.
     pub updated_by: Option<KvActor>,
-    /// 0 uses the mount's setting.
+    /// Number of versions to keep. 0 uses the mount's setting.
     pub max_versions: u32,
     /// Whether writes need `cas`.
     pub cas_required: bool,
@@ -63,9 +63,9 @@ pub struct KvHistory {
     pub metadata_cas_required: bool,
     /// Counts the metadata updates.
     pub metadata_version: u64,
-    /// Seconds; 0 uses the mount's setting.
+    /// Age in seconds at which versions are soft-deleted. 0 uses the mount's setting.
     pub delete_version_after: u64,
-    /// What its users say of it.
+    /// User-defined metadata of the secret.
     pub custom_metadata: StringMap,
 }
 
@@ -80,7 +80,7 @@ impl From<KvActor> for KvAttribution {
     }
 }
 
-/// Reads put the stored text into the response without parsing it.
+/// Returns the write that stores `data`, which must be a JSON object or `null`: reads put the stored text into the response without parsing it.
 fn validated_write(path: String, data: ZeroizingVec) -> Result<StorageWrite, Failure> {
     let text = str::from_utf8(&data).unwrap_or_default();
     let is_object = text == "null" || text.trim_start().starts_with('{');
@@ -94,12 +94,12 @@ fn validated_write(path: String, data: ZeroizingVec) -> Result<StorageWrite, Fai
     })
 }
 
-/// The write that stores a secret of KV version 1. `path` is one that a request can name.
+/// Returns the write that stores a secret of KV version 1. `path` must be one that a request can name.
 pub fn kv_v1_secret(path: &str, data: ZeroizingVec) -> Result<StorageWrite, Failure> {
     validated_write(path.to_owned(), data)
 }
 
-/// The write that stores the data of a version. They cannot be read before [`kv_history`] names the version.
+/// Returns the write that stores the data of a version. The data is unreadable until [`kv_history`] has stored metadata that lists the version.
 pub fn kv_version_data(
     path: &str,
     number: u64,
@@ -108,18 +108,20 @@ pub fn kv_version_data(
     validated_write(version_data_path(path, number), data)
 }
 
-/// Stores `history`. Returns whether it has an attribution: the mount then needs `record_attribution`.
+/// Stores `history` as the metadata of the secret at `path`. Returns whether it has any attribution, in which case the mount needs `record_attribution`.
 pub fn kv_history(cx: Cx<'_>, path: &str, history: KvHistory) -> Result<bool, Failure> {
     let current = history.current_version;
-    let pruned_count = current.checked_sub(history.versions.len() as u64);
-    let pruned_count = pruned_count.filter(|_| i64::try_from(current).is_ok());
-    let pruned_count =
-        pruned_count.ok_or_else(|| Failure::bad_request("its version numbers are invalid"))?;
+    let pruned_count = match current.checked_sub(history.versions.len() as u64) {
+        Some(count) if i64::try_from(current).is_ok() => count,
+        _ => return Err(Failure::bad_request("its version numbers are invalid")),
+    };
+
     let mut key = KvKeyMetadata::default();
     key.current_version = current;
     key.oldest_version = history.oldest_version.min(current);
     key.settings_version = history.metadata_version;
-    (key.created, key.updated) = (history.created, history.updated);
+    key.created = history.created;
+    key.updated = history.updated;
     key.settings = KvSecretSettings {
         max_versions: history.max_versions,
         cas_required: history.cas_required,
@@ -127,6 +129,7 @@ pub fn kv_history(cx: Cx<'_>, path: &str, history: KvHistory) -> Result<bool, Fa
         delete_version_after: Seconds(history.delete_version_after),
         custom_metadata: history.custom_metadata,
     };
+
     let mut attributions = KvAttributions {
         last_updated_by: history.updated_by.map(KvAttribution::from),
         ..KvAttributions::default()
@@ -141,12 +144,17 @@ pub fn kv_history(cx: Cx<'_>, path: &str, history: KvHistory) -> Result<bool, Fa
         }
         version.destroyed = imported.destroyed;
         key.versions.push_back(version);
+
         let numbered = |actor: KvActor| (number, KvAttribution::from(actor));
-        let (created_by, deleted_by) = (imported.created_by, imported.deleted_by);
-        attributions.created_by.extend(created_by.map(numbered));
-        attributions.deleted_by.extend(deleted_by.map(numbered));
+        attributions
+            .created_by
+            .extend(imported.created_by.map(numbered));
+        attributions
+            .deleted_by
+            .extend(imported.deleted_by.map(numbered));
     }
     key.save(cx, path)?;
+
     let is_attributed = attributions.last_updated_by.is_some()
         || !attributions.created_by.is_empty()
         || !attributions.deleted_by.is_empty();

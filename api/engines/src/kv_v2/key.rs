@@ -1,14 +1,13 @@
-//! What is stored of a secret.
+//! The stored metadata of a secret, and the operations that keep it consistent with the data of its versions.
 //!
-//! A key is written again with every version, so it is stored as a protocol buffer: a fifth of what it takes as JSON. Earlier builds have
-//! stored JSON, which is still read; it begins with `{`, and no [`KvKeyMetadataProto`] does.
+//! The metadata (the *key*) is rewritten with every version, so it is stored as a protocol buffer, which takes a fifth of the size of JSON. The JSON that earlier builds stored is still read: it begins with `{`, which no encoded [`KvKeyMetadataProto`] does.
 
 use std::{collections::VecDeque, sync::Arc};
 
 use prost::Message;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_identity::time::rfc3339 as time;
+use strongroom_identity::time::rfc3339;
 use strongroom_kit::{
     Cx, Failure, Seconds, Storable, StorageWrite, StoredRecord, ZeroizingVec, fields::StringMap,
     response,
@@ -19,31 +18,31 @@ use super::{
     versions::{self, KvVersionRecord, KvVersionsProto},
 };
 
-/// Versions kept if nobody says how many.
+/// Number of versions to keep if neither the mount nor the secret sets `max_versions`.
 const DEFAULT_MAX_VERSIONS: u64 = 10;
 
-/// All that is known of a secret but its data. Times are milliseconds since the Unix epoch.
+/// The metadata of a secret. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct KvKeyMetadata {
-    /// 0: none was written yet.
+    /// Number of the latest version. 0 if none has been written.
     pub(super) current_version: u64,
-    /// As in Vault 0 until there are as many as are kept.
+    /// Number of the oldest retained version. As in Vault, it is 0 until the secret reaches its maximum number of versions.
     pub(super) oldest_version: u64,
-    /// Up to the current one.
-    #[serde(deserialize_with = "versions::read")]
+    /// The retained versions, oldest first. The last one is `current_version`.
+    #[serde(deserialize_with = "versions::deserialize_versions")]
     pub(super) versions: VecDeque<KvVersionRecord>,
     pub(super) settings: KvSecretSettings,
     /// Counts the changes of `settings`.
     pub(super) settings_version: u64,
     pub(super) created: u64,
     pub(super) updated: u64,
-    /// The data that version 1 of the engine has left at the secret's path.
+    /// The secret's data if it is still where KV version 1 stored it, at the secret's own path. [`Self::save`] moves it to slot 1.
     #[serde(skip)]
     left: Option<ZeroizingVec>,
 }
 
-/// What its users say of a secret.
+/// The settings of a secret that clients write through `metadata/`.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct KvSecretSettings {
@@ -54,7 +53,7 @@ pub(super) struct KvSecretSettings {
     pub(super) custom_metadata: StringMap,
 }
 
-/// A [`KvKeyMetadata`] as it is stored.
+/// The stored form of [`KvKeyMetadata`].
 #[derive(Message)]
 struct KvKeyMetadataProto {
     #[prost(uint64, tag = "1")]
@@ -63,7 +62,7 @@ struct KvKeyMetadataProto {
     oldest_version: u64,
     #[prost(message, required, tag = "3")]
     versions: KvVersionsProto,
-    /// JSON; empty if they are the default.
+    /// [`KvSecretSettings`] as JSON. Empty for the default settings.
     #[prost(bytes = "vec", tag = "4")]
     settings: Vec<u8>,
     #[prost(uint64, tag = "5")]
@@ -100,15 +99,17 @@ impl Storable for KvKeyMetadata {
         if *stored.first()? == b'{' {
             return strongroom_kit::record::decode(stored).ok();
         }
+
         let mut proto = KvKeyMetadataProto {
             versions: KvVersionsProto::with_capacity(DEFAULT_MAX_VERSIONS as usize),
             ..KvKeyMetadataProto::default()
         };
         proto.merge(stored).ok()?;
-        // prost drops the fields that it does not know.
+        // prost drops unknown fields, so a shorter encoding means that the record has some.
         if proto.encoded_len() < stored.len() {
             return None;
         }
+
         Some(Self {
             current_version: proto.current_version,
             oldest_version: proto.oldest_version,
@@ -125,12 +126,12 @@ impl Storable for KvKeyMetadata {
     }
 
     fn memory(&self, stored_len: usize) -> usize {
-        // Most of a long one is custom metadata.
+        // A large record consists mostly of custom metadata.
         size_of::<Self>() + self.versions.capacity() * size_of::<KvVersionRecord>() + 3 * stored_len
     }
 }
 
-/// When a mount of version 1 became one of version 2.
+/// The time at which the mount was upgraded from KV version 1 to 2, in milliseconds since the Unix epoch.
 #[derive(Serialize, Deserialize)]
 pub(super) struct KvUpgradeTime(u64);
 
@@ -148,16 +149,16 @@ impl KvUpgradeTime {
     }
 }
 
-/// Where a slot of a secret is. Its number is what follows the last dot, so that no two slots meet.
+/// Returns the storage path of a secret's slot. The slot number follows the last dot, so the paths of different slots never collide.
 pub(super) fn version_data_path(path: &str, slot: u64) -> String {
     ["./versions/", path, ".", &slot.to_string()].concat()
 }
 
-/// A version that was asked for.
+/// A version of a secret, with its data and the secret's metadata.
 pub(super) struct KvLoadedVersion {
     pub(super) key: Arc<KvKeyMetadata>,
     pub(super) info: KvVersionResponse,
-    /// `None`: it was deleted.
+    /// `None` if the version is deleted or destroyed.
     pub(super) data: Option<ZeroizingVec>,
 }
 
@@ -172,14 +173,14 @@ impl KvKeyMetadata {
         Self::from_v1_secret(cx, path).await
     }
 
-    /// Whether [`KvKeyMetadata::find`] would find one.
+    /// Whether [`KvKeyMetadata::find`] would find a secret at `path`.
     pub(super) async fn exists(cx: Cx<'_>, path: &str) -> Result<bool, Failure> {
         Ok(is_secret_path(path)
             && (cx.store.contains::<Self>(path).await?
                 || cx.store.exists(path, SEAL_WRAPPED).await?))
     }
 
-    /// As [`KvKeyMetadata::find`], for readers.
+    /// Like [`KvKeyMetadata::find`], but returns a shared value from the cache, for requests that only read.
     async fn find_shared(cx: Cx<'_>, path: &str) -> Result<Option<Arc<Self>>, Failure> {
         if !is_secret_path(path) {
             return Ok(None);
@@ -192,7 +193,7 @@ impl KvKeyMetadata {
         }
     }
 
-    /// A key for what version 1 of the engine has left at `path`.
+    /// Builds metadata for a secret that KV version 1 stored at `path`, if there is one.
     async fn from_v1_secret(cx: Cx<'_>, path: &str) -> Result<Option<Self>, Failure> {
         let Some(v1_data) = cx.store.read(path, SEAL_WRAPPED).await? else {
             return Ok(None);
@@ -210,13 +211,13 @@ impl KvKeyMetadata {
         }))
     }
 
-    /// Number of the first of `versions`.
+    /// Returns the version number of the first element of `versions`.
     fn first_version_number(&self) -> u64 {
         let next = self.current_version.saturating_add(1);
         next.saturating_sub(self.versions.len() as u64)
     }
 
-    /// The versions that are kept, with their numbers.
+    /// Returns the retained versions with their numbers, oldest first.
     pub(super) fn versions(&self) -> impl Iterator<Item = (u64, &KvVersionRecord)> {
         (self.first_version_number()..=u64::MAX).zip(&self.versions)
     }
@@ -233,17 +234,18 @@ impl KvKeyMetadata {
         self.versions.get_mut(self.version_index(number)?)
     }
 
-    /// A version, by default the latest; 404 if there never was one, or it is too old.
+    /// Loads version `number`, or the latest if `number` is 0 or negative. Fails with 404 if the version never existed or was pruned.
     pub(super) async fn load_version(
         cx: Cx<'_>,
         path: &str,
         number: i64,
     ) -> Result<KvLoadedVersion, Failure> {
-        // A write may remove or replace the data after the key was read, and then the key says so.
+        // A concurrent write may remove or replace the data after the metadata was read. Reading the metadata again shows that change.
         for _ in 0..3 {
             let key = Self::find_shared(cx, path)
                 .await?
                 .ok_or(Failure::NotFound)?;
+
             let number = match u64::try_from(number) {
                 Ok(0) | Err(_) => key.current_version,
                 Ok(number) => number,
@@ -254,6 +256,7 @@ impl KvKeyMetadata {
                 let data = None;
                 return Ok(KvLoadedVersion { key, info, data });
             }
+
             let data = match &key.left {
                 Some(v1_data) => Some(v1_data.clone()),
                 None => {
@@ -269,7 +272,7 @@ impl KvKeyMetadata {
         Err(Failure::Overtaken)
     }
 
-    /// Adds a version, and removes those that are too many now.
+    /// Adds a version, prunes the versions that exceed `max_versions`, and saves the metadata.
     pub(super) fn add_version(
         mut self,
         cx: Cx<'_>,
@@ -283,11 +286,14 @@ impl KvKeyMetadata {
         if self.created == 0 {
             self.created = now_ms;
         }
-        // As in Vault the larger number counts.
+
+        // As in Vault, the larger of the two limits applies.
         let max_versions = match self.settings.max_versions.max(config.max_versions) {
             0 => DEFAULT_MAX_VERSIONS,
             max_versions => max_versions.into(),
         };
+
+        // The new version reuses the slot of the first pruned version.
         let mut free_slot = None;
         if number - self.oldest_version >= max_versions {
             self.oldest_version = number - max_versions + 1;
@@ -303,12 +309,14 @@ impl KvKeyMetadata {
                 }
             }
         }
+
         let deletion = config.deletion_time_ms(now_ms, self.settings.delete_version_after);
         let version = KvVersionRecord::new(now_ms, deletion, free_slot);
         let info = self.version_info(number, &version);
         let data_path = version_data_path(path, version.slot(number));
         let stored = version.encode_slot(number, data);
         cx.store.write(data_path, Some(stored), SEAL_WRAPPED);
+
         self.versions.push_back(version);
         self.current_version = number;
         self.save(cx, path)?;
@@ -326,6 +334,7 @@ impl KvKeyMetadata {
         cx.store.write(data_path, None, SEAL_WRAPPED);
     }
 
+    /// Stores the metadata. Data that KV version 1 stored is moved to slot 1, or removed if that version is pruned or destroyed.
     pub(super) fn save(&mut self, cx: Cx<'_>, path: &str) -> Result<(), Failure> {
         if let Some(v1_data) = self.left.take() {
             cx.store.write(path.to_owned(), None, SEAL_WRAPPED);
@@ -337,7 +346,7 @@ impl KvKeyMetadata {
         cx.store.put(path, self)
     }
 
-    /// Removes all there is of the secret.
+    /// Removes the secret's metadata and the data of all its versions.
     pub(super) fn remove(&self, cx: Cx<'_>, path: &str) {
         if self.left.is_some() {
             cx.store.write(path.to_owned(), None, SEAL_WRAPPED);
@@ -353,9 +362,9 @@ impl KvKeyMetadata {
 
     fn version_info(&self, number: u64, version: &KvVersionRecord) -> KvVersionResponse {
         KvVersionResponse {
-            created_time: time(version.created),
+            created_time: rfc3339(version.created),
             custom_metadata: self.settings.custom_metadata(),
-            deletion_time: version.deletion.map(time).unwrap_or_default(),
+            deletion_time: version.deletion.map(rfc3339).unwrap_or_default(),
             destroyed: version.destroyed,
             version: number,
         }
@@ -363,11 +372,13 @@ impl KvKeyMetadata {
 }
 
 impl KvSecretSettings {
-    /// As answers have them.
+    /// Returns the custom metadata for a response, which has `null` instead of an empty map.
     pub(super) fn custom_metadata(&self) -> Option<StringMap> {
-        Some(&self.custom_metadata)
-            .filter(|metadata| !metadata.is_empty())
-            .cloned()
+        if self.custom_metadata.is_empty() {
+            None
+        } else {
+            Some(self.custom_metadata.clone())
+        }
     }
 }
 

@@ -1,11 +1,11 @@
-//! What is known of secrets: their settings, versions and names.
+//! Endpoints that read, update, delete and list the metadata of secrets.
 
 use std::{collections::BTreeMap, fmt::Write as _, mem, time::Duration};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use strongroom_identity::time::rfc3339 as time;
+use strongroom_identity::time::rfc3339;
 use strongroom_kit::{
     Cx, Data, Failure, KeyList, Operation, Page, Response, Seconds, duration, fields::StringMap,
 };
@@ -17,7 +17,7 @@ use super::{
     key::KvSecretSettings,
 };
 
-/// Secrets that a detailed listing shows at once: each takes a read.
+/// Maximum number of secrets in one detailed listing, because each costs a storage read.
 const MAX_DETAILED_KEYS: usize = 10_000;
 
 /// Metadata of a secret.
@@ -81,18 +81,19 @@ impl KvMetadataResponse {
         let versions = key.versions().map(|(number, version)| {
             let version_metadata = KvVersionMetadata {
                 created_by: attributions.map(|recorded| recorded.created_by.get(&number).cloned()),
-                created_time: time(version.created),
+                created_time: rfc3339(version.created),
                 deleted_by: attributions.map(|recorded| recorded.deleted_by.get(&number).cloned()),
-                deletion_time: version.deletion.map(time).unwrap_or_default(),
+                deletion_time: version.deletion.map(rfc3339).unwrap_or_default(),
                 destroyed: version.destroyed,
             };
             (number, version_metadata)
         });
+
         let settings = &key.settings;
         let delete_after = Duration::from_secs(settings.delete_version_after.0);
         Self {
             cas_required: settings.cas_required,
-            created_time: time(key.created),
+            created_time: rfc3339(key.created),
             current_metadata_version: key.settings_version,
             current_version: key.current_version,
             custom_metadata: settings.custom_metadata(),
@@ -101,7 +102,7 @@ impl KvMetadataResponse {
             max_versions: settings.max_versions,
             metadata_cas_required: settings.metadata_cas_required,
             oldest_version: key.oldest_version,
-            updated_time: time(key.updated),
+            updated_time: rfc3339(key.updated),
             versions: versions.collect(),
         }
     }
@@ -129,7 +130,7 @@ pub(super) async fn delete_metadata(
     Ok(())
 }
 
-/// With `exclude_deleted`, at least so many names are listed at a time.
+/// Minimum number of names that a listing with `exclude_deleted` reads from storage at a time.
 const MIN_SCAN_PAGE_SIZE: usize = 100;
 
 /// Selects the keys to list.
@@ -149,6 +150,8 @@ impl ListKvMetadataRequest {
         if !self.exclude_deleted {
             return self.list_stored_names(cx, &page).await;
         }
+
+        // Scan until the requested page is full of secrets that are not deleted.
         let mut scan_page = Page {
             after: page.after.clone(),
             limit: page.limit.map(|limit| limit.max(MIN_SCAN_PAGE_SIZE)),
@@ -168,6 +171,7 @@ impl ListKvMetadataRequest {
                     return Ok(live);
                 }
             }
+
             if !scan_page.is_full(names.len()) {
                 return Ok(live);
             }
@@ -175,13 +179,13 @@ impl ListKvMetadataRequest {
         }
     }
 
-    /// A page of the names, with those of deleted secrets.
+    /// Returns a page of names, including those of deleted secrets.
     async fn list_stored_names(&self, cx: Cx<'_>, page: &Page) -> Result<Vec<String>, Failure> {
         let mut names = cx
             .store
             .names_page::<KvKeyMetadata>(&self.path, page)
             .await?;
-        // What version 1 has left, and at the top the folder with everything else.
+        // Add the secrets that KV version 1 stored. At the mount's root, that listing also contains the internal folder `./`, so request one more name.
         let with_internal = Page {
             after: page.after.clone(),
             limit: page.limit.map(|limit| limit.saturating_add(1)),
@@ -232,7 +236,8 @@ pub(super) async fn list_detailed_metadata(
     let Data(KeyList { keys }) = KeyList::or_not_found(params.list_names(cx).await?)?;
     if keys.len() > MAX_DETAILED_KEYS {
         return Err(Failure::BadRequest(format!(
-            "there are more than {MAX_DETAILED_KEYS} keys: page through them with `limit` and `after`"
+            "there are more than {MAX_DETAILED_KEYS} keys: page through them with `limit` and \
+             `after`"
         )));
     }
     let mut key_info = BTreeMap::new();
@@ -269,7 +274,7 @@ pub(super) struct UpdateKvMetadataRequest {
     metadata_cas_required: Option<bool>,
 }
 
-/// For writes, and for patches: these need a secret, and leave custom metadata alone that they do not name.
+/// Handles both writes and patches. A patch requires an existing secret, and keeps the custom metadata that it does not mention.
 pub(super) async fn update_metadata(
     cx: Cx<'_>,
     mut params: UpdateKvMetadataRequest,
@@ -277,7 +282,8 @@ pub(super) async fn update_metadata(
     if !is_secret_path(&params.path) {
         return Err(Failure::bad_request("missing path"));
     }
-    // In a patch `null` empties them, and an empty map does not.
+
+    // In a patch, `null` clears the custom metadata and an empty map does not.
     let custom_metadata = cx.request.fields.get("custom_metadata");
     let clears_custom_metadata = custom_metadata.is_some_and(Value::is_null);
     let sets_no_field = params.cas_required.is_none()
@@ -288,6 +294,7 @@ pub(super) async fn update_metadata(
     if sets_no_field && !clears_custom_metadata {
         return Ok(Response::default());
     }
+
     let is_patch = cx.request.operation == Operation::Patch;
     let config = KvConfig::load(cx).await?;
     let mut key = match KvKeyMetadata::find(cx, &params.path).await? {
@@ -295,6 +302,7 @@ pub(super) async fn update_metadata(
         key => key.unwrap_or_default(),
     };
     check_metadata_cas(&config, &key, params.metadata_cas)?;
+
     let KvSecretSettings {
         max_versions,
         cas_required,
@@ -308,26 +316,30 @@ pub(super) async fn update_metadata(
     if let Some(updates) = params.custom_metadata.take() {
         *custom_metadata = merge_custom_metadata(mem::take(custom_metadata), updates, is_patch)?;
     }
+
     *max_versions = params.max_versions.unwrap_or(*max_versions);
     *cas_required = params.cas_required.unwrap_or(*cas_required);
     *delete_version_after = params.delete_version_after.unwrap_or(*delete_version_after);
     let required = params.metadata_cas_required;
     *metadata_cas_required = required.unwrap_or(*metadata_cas_required);
+
     key.settings_version += 1;
     key.updated = cx.request.now_ms;
     if key.created == 0 {
         key.created = key.updated;
     }
     key.save(cx, &params.path)?;
+
     if config.cas_required && params.cas_required == Some(false) {
         return Ok(Response::default().with_warning(
-            "cas_required=false has no effect, because the mount's configuration requires check-and-set.",
+            "cas_required=false has no effect, because the mount's configuration requires \
+             check-and-set.",
         ));
     }
     Ok(Response::default())
 }
 
-/// Checks that the request knows which settings it follows, if it says so or must.
+/// Checks `metadata_cas` against the current metadata version. It may be omitted unless the mount or the secret has `metadata_cas_required`.
 fn check_metadata_cas(
     config: &KvConfig,
     key: &KvKeyMetadata,
@@ -344,7 +356,7 @@ fn check_metadata_cas(
     }
 }
 
-/// `old` with `new`, of which a patch removes what is `null`.
+/// Merges `updates` into `metadata` and validates the result. In a patch, `null` removes a key.
 fn merge_custom_metadata(
     mut metadata: StringMap,
     updates: Map<String, Value>,
@@ -372,7 +384,7 @@ fn merge_custom_metadata(
     Ok(metadata)
 }
 
-/// Vault's limits, in its words. They name the key: custom metadata are no secrets.
+/// Enforces Vault's limits, with Vault's error messages. The messages may quote keys because custom metadata is not secret.
 fn validate_custom_metadata(metadata: &StringMap) -> Result<(), Failure> {
     let mut violations = Vec::new();
     let count = metadata.len();
@@ -380,30 +392,33 @@ fn validate_custom_metadata(metadata: &StringMap) -> Result<(), Failure> {
         violations.push(format!(
             "payload must contain at most 64 keys, provided {count}"
         ));
+    } else {
+        for (key, value) in metadata {
+            let key_len = key.len();
+            let value_len = value.len();
+            if !(1..=128).contains(&key_len) {
+                violations.push(format!(
+                    "key {key:?} has {key_len} bytes; 1 to 128 are allowed"
+                ));
+            }
+            if !(1..=512).contains(&value_len) {
+                violations.push(format!(
+                    "the value of key {key:?} has {value_len} bytes; 1 to 512 are allowed"
+                ));
+            }
+            if !is_printable(key) {
+                violations.push(format!(
+                    "key {key:?} ({key}) contains unprintable characters"
+                ));
+            }
+            if !is_printable(value) {
+                violations.push(format!(
+                    "value for key {key:?} contains unprintable characters"
+                ));
+            }
+        }
     }
-    for (key, value) in metadata.iter().filter(|_| count <= 64) {
-        let (key_len, value_len) = (key.len(), value.len());
-        if !(1..=128).contains(&key_len) {
-            violations.push(format!(
-                "key {key:?} has {key_len} bytes; 1 to 128 are allowed"
-            ));
-        }
-        if !(1..=512).contains(&value_len) {
-            violations.push(format!(
-                "the value of key {key:?} has {value_len} bytes; 1 to 512 are allowed"
-            ));
-        }
-        if !is_printable(key) {
-            violations.push(format!(
-                "key {key:?} ({key}) contains unprintable characters"
-            ));
-        }
-        if !is_printable(value) {
-            violations.push(format!(
-                "value for key {key:?} contains unprintable characters"
-            ));
-        }
-    }
+
     let errors = match violations.len() {
         0 => return Ok(()),
         1 => "1 error".to_owned(),
@@ -420,13 +435,13 @@ fn validate_custom_metadata(metadata: &StringMap) -> Result<(), Failure> {
     Err(Failure::BadRequest(message + "\n"))
 }
 
-/// Whether people see what is there: no control characters, no blanks but the usual one, nothing invisible.
+/// Whether `text` is free of control characters, invisible characters, and whitespace other than the space.
 fn is_printable(text: &str) -> bool {
     text.chars().all(|character| {
         let is_blank = character.is_whitespace() && character != ' ';
         let is_invisible = matches!(character,
-            '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}'
-            | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}');
+            '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{206f}'
+            | '\u{feff}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}');
         !character.is_control() && !is_blank && !is_invisible
     })
 }

@@ -1,15 +1,14 @@
-//! Key/value, version 2: every write of a secret is a version, older ones stay readable.
+//! The KV secrets engine, version 2: every write of a secret creates a version, and older versions stay readable.
 //!
-//! Stored in the folder `.` of the mount, which no client can name:
+//! Records are stored in the mount's folder `.`, which no client can name:
 //! - `./config`: [`KvConfig`];
-//! - `./keys/<path>`: [`KvKeyMetadata`], all that is known of a secret but its data;
-//! - `./versions/<path>.<slot>`: the data of a version (`versions.rs`), wrapped by the HSM where that was asked for;
-//! - `./attribution/<path>`: who wrote and deleted the versions, if the mount records that.
+//! - `./keys/<path>`: [`KvKeyMetadata`], the metadata of a secret;
+//! - `./versions/<path>.<slot>`: the data of a version (`versions.rs`), seal-wrapped if the mount has seal wrap enabled;
+//! - `./attribution/<path>`: the callers that wrote and deleted the versions, if the mount records them.
 //!
 //! Invariants
-//! - Exactly the versions that a key names and that are not destroyed have data.
-//! - What version 1 of the engine has stored, at `<path>`, is the first version of that secret. The first change of the secret moves it.
-//!   So a mount changes over at once, however much it holds.
+//! - A version has data if and only if the secret's metadata lists it and it is not destroyed.
+//! - A value that KV version 1 stored at `<path>` is the first version of that secret, and is moved when the secret first changes. Upgrading a mount is therefore instant, however many secrets it holds.
 
 mod attribution;
 mod config;
@@ -33,9 +32,9 @@ use self::{
 };
 use super::kv_v1::{KvSecretPath, SEAL_WRAPPED, is_secret_path, parse_secret};
 
-/// The folder of a KV mount that holds everything of version 2.
+/// The folder of a KV mount that holds all records of KV version 2.
 pub const KV_INTERNAL: &str = ".";
-/// The folder in which each secret of version 2 has exactly one value.
+/// The folder that holds exactly one metadata record for each secret of KV version 2.
 pub const KV_METADATA: &str = <KvKeyMetadata as strongroom_kit::Storable>::FOLDER;
 
 const LIST_ONLY_REASON: &str = "it applies to listing";
@@ -75,8 +74,7 @@ pub(crate) fn endpoints() -> Endpoints {
     ])
 }
 
-/// What has to be written into a mount of version 1 in the transaction that makes it one of version 2: since when its old secrets are
-/// versions. Nothing else has to be done.
+/// Returns the only write needed in the transaction that upgrades a mount from KV version 1 to 2. It records the upgrade time, which becomes the creation time of the existing secrets.
 #[must_use]
 pub fn kv_upgrade(now_ms: u64) -> StorageWrite {
     KvUpgradeTime::write(now_ms)
@@ -89,7 +87,7 @@ async fn secret_exists(
     KvKeyMetadata::exists(cx, &path.path).await
 }
 
-/// Tells who takes the mount for one of version 1.
+/// Returns 404 with a warning for clients that treat the mount as KV version 1.
 async fn invalid_path_response(cx: Cx<'_>, _: UntypedParams) -> Result<Response, Failure> {
     let response = Response {
         status: Some(404),
@@ -107,7 +105,8 @@ async fn invalid_path_response(cx: Cx<'_>, _: UntypedParams) -> Result<Response,
     };
     Ok(response.with_warning(format!(
         // Ansible's community.hashi_vault and other clients match the first sentence.
-        "Invalid path for a versioned K/V secrets engine. Secrets are below data/ and metadata/; 'strongroom kv {command}' adds that prefix."
+        "Invalid path for a versioned K/V secrets engine. Secrets are below data/ and metadata/; \
+         'strongroom kv {command}' adds that prefix."
     )))
 }
 

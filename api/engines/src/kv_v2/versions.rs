@@ -1,12 +1,10 @@
-//! The versions that a secret keeps, and where their data are.
+//! The retained versions of a secret, and the slots that hold their data.
 //!
-//! The data of a version are in a *slot*. A new version takes over the slot of one that it pushes out, so that a secret which is written
-//! again and again overwrites rows instead of leaving a trail of deleted ones.
+//! The data of a version is stored in a *slot*. A new version reuses the slot of a version that it prunes, so that a frequently written secret overwrites rows instead of leaving a trail of deleted ones.
 //!
 //! Invariants
 //! - Versions are consecutive, oldest first, and no two have the same slot.
-//! - A slot has the number of the first version in it. Behind the data of any later one stands that version's number: who has read the
-//!   key before a slot was taken over can tell.
+//! - A slot has the number of the first version stored in it. The data of any later version is followed by that version's number, so a reader that loaded the metadata before the slot was reused can detect the reuse.
 
 use std::{collections::VecDeque, fmt};
 
@@ -17,38 +15,40 @@ use serde::{
 };
 use strongroom_kit::ZeroizingVec;
 
-/// Times are milliseconds since the Unix epoch. Earlier builds have stored it as a list of its fields, in this order.
+/// The metadata of one version. Times are milliseconds since the Unix epoch.
+///
+/// Earlier builds stored it as a JSON list of its fields, in this order.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(super) struct KvVersionRecord {
     pub(super) created: u64,
-    /// The slot that it has taken over; 0: it is the first in its own.
+    /// The slot that this version reuses. 0 if it is the first version in its own slot.
     slot: u64,
-    /// When it was or will be deleted.
+    /// Time at which the version was or will be soft-deleted.
     pub(super) deletion: Option<u64>,
-    /// Somebody has deleted it: it is gone on nodes with another idea of the time too.
+    /// A request deleted the version, so it also counts as deleted on nodes whose clock has not reached `deletion`.
     deleted: bool,
-    /// Its data are gone for ever.
+    /// The data was permanently removed.
     pub(super) destroyed: bool,
 }
 
-/// Versions as they are stored.
+/// The stored form of a secret's versions.
 #[derive(Message)]
 pub(super) struct KvVersionsProto {
-    /// For each one, how much later it was created than the one before it, the first than the Unix epoch. Leaders' clocks differ.
+    /// For each version, its creation time in milliseconds after that of the previous version, or after the Unix epoch for the first. Signed, because the clocks of successive leaders differ.
     #[prost(sint64, repeated, tag = "1")]
     later: Vec<i64>,
-    /// For each one.
+    /// For each version, the `slot` field of its [`KvVersionRecord`].
     #[prost(uint64, repeated, tag = "2")]
     slots: Vec<u64>,
-    /// For those that were or will be deleted, or are destroyed.
+    /// The deletion state of each version that is deleted, scheduled for deletion or destroyed.
     #[prost(message, repeated, tag = "3")]
     ends: Vec<KvVersionDeletionProto>,
 }
 
 #[derive(Message)]
 struct KvVersionDeletionProto {
-    /// Of the version in the list, from 0.
+    /// Zero-based index of the version in the list.
     #[prost(uint64, tag = "1")]
     position: u64,
     #[prost(uint64, optional, tag = "2")]
@@ -87,7 +87,7 @@ impl KvVersionsProto {
         proto
     }
 
-    /// With room for one more. `None`: the lists do not fit together.
+    /// Returns the versions, with capacity for one more, or `None` if the lists are inconsistent.
     pub(super) fn into_versions(self) -> Option<VecDeque<KvVersionRecord>> {
         if self.later.len() != self.slots.len() {
             return None;
@@ -108,7 +108,7 @@ impl KvVersionsProto {
 }
 
 impl KvVersionRecord {
-    /// `taken_over`: a slot that has become free.
+    /// Creates a live version. `reused_slot` is the slot of a pruned version, if one is free.
     pub(super) fn new(created: u64, deletion: Option<u64>, reused_slot: Option<u64>) -> Self {
         Self {
             created,
@@ -118,17 +118,16 @@ impl KvVersionRecord {
         }
     }
 
-    /// Whether it is not to be read.
     pub(super) fn is_deleted_or_destroyed(&self, now_ms: u64) -> bool {
         self.destroyed || self.is_deleted(now_ms)
     }
 
-    /// Whether a request or `delete_version_after` has deleted it.
+    /// Whether a request or `delete_version_after` has soft-deleted the version.
     pub(super) fn is_deleted(&self, now_ms: u64) -> bool {
         self.deleted || self.deletion.is_some_and(|deletion| deletion <= now_ms)
     }
 
-    /// Returns whether that has changed it.
+    /// Soft-deletes the version. Returns false if it was already deleted or destroyed.
     pub(super) fn delete(&mut self, now_ms: u64) -> bool {
         let is_live = !self.is_deleted_or_destroyed(now_ms);
         if is_live {
@@ -138,35 +137,35 @@ impl KvVersionRecord {
         is_live
     }
 
-    /// `deletion`: when it is deleted next.
+    /// Restores the version. `deletion` is the time of its next scheduled deletion.
     pub(super) fn undelete(&mut self, deletion: Option<u64>) {
         self.deletion = deletion;
         self.deleted = false;
     }
 
-    /// Where its data are. `number`, here and below: its own.
+    /// Returns the slot that holds the version's data. Here and below, `number` is this version's own number.
     pub(super) fn slot(&self, number: u64) -> u64 {
         if self.slot == 0 { number } else { self.slot }
     }
 
-    /// What its slot holds for `data`, a JSON object or `null`.
+    /// Returns the value to store in the slot for `data`, which is a JSON object or `null`.
     pub(super) fn encode_slot(&self, number: u64, mut data: ZeroizingVec) -> ZeroizingVec {
         if self.slot == 0 {
             return data;
         }
         let number = number.to_string();
-        // A vector that grows may leave a copy behind.
+        // Append only within the capacity: reallocating may leave a copy of the secret in freed memory.
         if data.capacity() - data.len() >= number.len() {
             data.extend_from_slice(number.as_bytes());
             return data;
         }
         let stored = ZeroizingVec::new([&data, number.as_bytes()].concat());
-        // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
+        // `zeroize` wipes a vector's contents byte by byte but its spare capacity as a block, so clearing it first is faster.
         data.clear();
         stored
     }
 
-    /// The data in what its slot holds; `None`: these are another version's.
+    /// Extracts the data from the value stored in the slot. Returns `None` if the slot holds another version.
     pub(super) fn decode_slot(
         &self,
         number: u64,
@@ -182,8 +181,8 @@ impl KvVersionRecord {
     }
 }
 
-/// Reads the JSON of earlier builds: a list of versions, or an object of them by number, in ascending order.
-pub(super) fn read<'de, D: Deserializer<'de>>(
+/// Deserializes the JSON of earlier builds: a list of versions, or an object keyed by version number in ascending order.
+pub(super) fn deserialize_versions<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<VecDeque<KvVersionRecord>, D::Error> {
     deserializer.deserialize_any(KvVersionsVisitor(VecDeque::with_capacity(16)))

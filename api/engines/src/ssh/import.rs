@@ -1,4 +1,4 @@
-//! Issuers of another server, with their IDs.
+//! Imports issuers from another server, preserving their IDs.
 
 use strongroom_kit::{Cx, Failure, Secret};
 
@@ -7,7 +7,7 @@ use super::{
     keys::SshPrivateKey,
 };
 
-/// Stores an issuer. An empty `public_key` is derived. With an empty `private_key`, the issuer publishes its key and cannot sign.
+/// Stores an issuer. An empty `public_key` is derived from `private_key`. With an empty `private_key`, the issuer publishes its public key but cannot sign.
 pub fn ssh_issuer(
     cx: Cx<'_>,
     id: &str,
@@ -19,7 +19,8 @@ pub fn ssh_issuer(
     if !private_key.reveal().is_empty() {
         let unsupported = || {
             Failure::bad_request(
-                "the CA key is not an Ed25519, ECDSA or RSA key of 2048 to 8192 bits; configure a new CA",
+                "the CA key is not an Ed25519, ECDSA or RSA key of 2048 to 8192 bits; configure a \
+                 new CA",
             )
         };
         let key = SshPrivateKey::parse(private_key.reveal()).ok_or_else(unsupported)?;
@@ -29,6 +30,7 @@ pub fn ssh_issuer(
         }
         cx.store.put(id, &key)?;
     }
+
     if id.is_empty() || public_key.is_empty() {
         return Err(Failure::bad_request("the issuer has no ID or no key"));
     }

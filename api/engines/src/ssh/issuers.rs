@@ -1,4 +1,4 @@
-//! The keys that a mount signs with. One of them is the default.
+//! Issuers: the CA keys that sign a mount's certificates. One of them is the default.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use ssh_key::PublicKey;
 use strongroom_kit::{
     Cx, Data, Failure, RawResponse, Response, Secret, StoredRecord, Transaction,
-    cpu_pool::run_on_cpu_pool, managed::ManagedKeyRef as Managed, random, table::is_generic_name,
+    cpu_pool::run_on_cpu_pool, managed::ManagedKeyRef, random, table::is_generic_name,
 };
 
 use super::{
@@ -63,7 +63,7 @@ async fn default_issuer_id(store: &Transaction<'_>) -> Result<Option<String>, Fa
     Ok(config.map(|config| config.default))
 }
 
-/// The one that `wanted` names: an id, a name, or (as nothing does) `default`.
+/// Finds an issuer by ID or name. `default` and the empty string select the default issuer.
 pub(super) async fn resolve_issuer(
     store: &Transaction<'_>,
     issuer_ref: &str,
@@ -90,7 +90,6 @@ impl SshIssuer {
         &self.id
     }
 
-    /// What it signs with.
     pub(super) async fn load_private_key(
         &self,
         store: &Transaction<'_>,
@@ -100,7 +99,7 @@ impl SshIssuer {
     }
 }
 
-/// A name that another issuer could have.
+/// Checks that `name` is valid and not used by any issuer other than `own_id`. An empty name is always allowed.
 async fn check_issuer_name(
     store: &Transaction<'_>,
     name: &str,
@@ -119,6 +118,7 @@ async fn check_issuer_name(
             "issuer name contained invalid characters",
         ));
     }
+
     let issuers = load_all(store).await?;
     if issuers
         .iter()
@@ -139,8 +139,10 @@ pub(super) struct CreateSshIssuerRequest {
     generate_signing_key: Option<bool>,
     /// Type of the key to generate: `ssh-rsa` (or `rsa`), `ssh-ed25519` (or `ed25519`), `ec` with `key_bits`, or an ECDSA algorithm name.
     #[schemars(extend(
-        "enum" = ["ssh-rsa", "rsa", "ssh-ed25519", "ed25519", "ec", "ecdsa-sha2-nistp256", "ecdsa-sha2-nistp384",
-            "ecdsa-sha2-nistp521"],
+        "enum" = [
+            "ssh-rsa", "rsa", "ssh-ed25519", "ed25519", "ec", "ecdsa-sha2-nistp256",
+            "ecdsa-sha2-nistp384", "ecdsa-sha2-nistp521"
+        ],
         "default" = "ssh-rsa"
     ))]
     key_type: String,
@@ -159,9 +161,10 @@ pub(super) struct CreateSshIssuerRequest {
 }
 
 impl CreateSshIssuerRequest {
-    /// Whether this imports the key that `issuer` has, and so changes nothing.
+    /// Whether the request imports the key that `issuer` already has, and so changes nothing.
     async fn has_same_key_as(&self, cx: Cx<'_>, issuer: &SshIssuer) -> Result<bool, Failure> {
-        if let Some(reference) = Managed::from_fields(&self.managed_key_name, &self.managed_key_id)?
+        if let Some(reference) =
+            ManagedKeyRef::from_fields(&self.managed_key_name, &self.managed_key_id)?
         {
             let key = cx.request.managed_keys.find(reference).await?;
             let is_same = authorized_keys_line(&managed::public_key(&key)?)? == issuer.public_key;
@@ -175,6 +178,7 @@ impl CreateSshIssuerRequest {
     }
 }
 
+/// Returns the private key, and the public key in `authorized_keys` format.
 async fn generate_or_import_key(
     params: &CreateSshIssuerRequest,
 ) -> Result<(SshPrivateKey, String), Failure> {
@@ -186,6 +190,7 @@ async fn generate_or_import_key(
     let should_generate = params
         .generate_signing_key
         .unwrap_or(private.is_none() && public.is_none());
+
     if should_generate {
         if private.is_some() || public.is_some() {
             return Err(Failure::bad_request(
@@ -198,6 +203,7 @@ async fn generate_or_import_key(
         let public = authorized_keys_line(&key.public_key()?)?;
         return Ok((key, public));
     }
+
     let (private, public) = match (private, public) {
         (Some(private), Some(public)) => (private, public),
         (None, None) => return Err(Failure::bad_request("missing public_key")),
@@ -207,6 +213,7 @@ async fn generate_or_import_key(
             ));
         }
     };
+
     let parsed = parse_public_key(public);
     let parsed =
         parsed.ok_or_else(|| Failure::bad_request("could not parse public_key provided value"))?;
@@ -219,14 +226,15 @@ async fn generate_or_import_key(
             "public_key does not match private_key",
         ));
     }
-    // It reads back as it was written, unless sshd could not read that.
+
+    // Keep the caller's text so that it reads back unchanged, unless sshd could not parse it.
     if PublicKey::from_openssh(public.trim()).is_ok() {
         return Ok((key, public.clone()));
     }
     Ok((key, authorized_keys_line(&parsed)?))
 }
 
-/// A public key as a line for `authorized_keys`.
+/// Formats a public key as a line of `authorized_keys`.
 pub(super) fn authorized_keys_line(key: &PublicKey) -> Result<String, Failure> {
     let text = key.to_openssh();
     let text =
@@ -234,13 +242,13 @@ pub(super) fn authorized_keys_line(key: &PublicKey) -> Result<String, Failure> {
     Ok(format!("{}\n", text.trim_end()))
 }
 
-/// Makes or takes in one.
+/// Creates an issuer with a generated, imported or managed key. If an issuer already has that key, returns it instead.
 pub(super) async fn create_issuer(
     cx: Cx<'_>,
     params: CreateSshIssuerRequest,
 ) -> Result<Response, Failure> {
     let (key, managed_key_id, public_key) =
-        match Managed::from_fields(&params.managed_key_name, &params.managed_key_id)? {
+        match ManagedKeyRef::from_fields(&params.managed_key_name, &params.managed_key_id)? {
             Some(_)
                 if params
                     .private_key
@@ -262,6 +270,7 @@ pub(super) async fn create_issuer(
             }
         };
     check_issuer_name(cx.store, &params.issuer_name, "").await?;
+
     let issuers = load_all(cx.store).await?;
     let existing = issuers
         .iter()
@@ -276,6 +285,7 @@ pub(super) async fn create_issuer(
             managed_key_id,
         },
     };
+
     if existing.is_none() {
         cx.store.put(&issuer.id, &issuer)?;
         if let Some(key) = &key {
@@ -286,6 +296,7 @@ pub(super) async fn create_issuer(
         let default = issuer.id.clone();
         cx.store.put("", &SshIssuersConfig { default })?;
     }
+
     let response = Response::from_data(&issuer)?;
     Ok(if existing.is_some() {
         response.with_warning("This key was imported before; the response shows its issuer.")
@@ -304,10 +315,12 @@ pub(super) async fn create_default_issuer(
         if !params.has_same_key_as(cx, &current).await? {
             // bank-vaults ignores an error with the text "delete them before reconfiguring".
             return Err(Failure::bad_request(
-                "this mount already has CA keys: rotate them with issuers/import, or delete them before reconfiguring",
+                "this mount already has CA keys: rotate them with issuers/import, or delete them \
+                 before reconfiguring",
             ));
         }
     }
+
     let mut warning = None;
     match check_issuer_name(cx.store, &params.issuer_name, "").await {
         Err(Failure::BadRequest(reason)) => {
@@ -316,6 +329,7 @@ pub(super) async fn create_default_issuer(
         }
         other => other?,
     }
+
     params.set_default = true;
     let response = create_issuer(cx, params).await?;
     Ok(warning.into_iter().fold(response, Response::with_warning))
@@ -329,7 +343,6 @@ pub(super) struct SshIssuerPath {
     issuer_ref: String,
 }
 
-/// Shows one.
 pub(super) async fn read_issuer(
     cx: Cx<'_>,
     params: SshIssuerPath,
@@ -337,7 +350,6 @@ pub(super) async fn read_issuer(
     resolve_issuer(cx.store, &params.issuer_ref).await.map(Data)
 }
 
-/// Shows the default.
 pub(super) async fn read_default_issuer(cx: Cx<'_>, (): ()) -> Result<Data<SshIssuer>, Failure> {
     // Terraform recognizes a deleted CA by this text.
     let missing = || Failure::bad_request("keys haven't been configured yet");
@@ -355,7 +367,6 @@ pub(super) struct RenameSshIssuerRequest {
     issuer_name: String,
 }
 
-/// Changes its name.
 pub(super) async fn rename_issuer(
     cx: Cx<'_>,
     params: RenameSshIssuerRequest,
@@ -394,7 +405,7 @@ fn remove_issuer_records(store: &Transaction<'_>, id: &str) {
     store.remove::<SshPrivateKey>(id);
 }
 
-/// Removes one, if it is there.
+/// Deletes an issuer and its key. Succeeds if there is no such issuer.
 pub(super) async fn delete_issuer(cx: Cx<'_>, params: SshIssuerPath) -> Result<Response, Failure> {
     let issuer = match resolve_issuer(cx.store, &params.issuer_ref).await {
         Ok(issuer) => issuer,
@@ -410,13 +421,13 @@ pub(super) async fn delete_issuer(cx: Cx<'_>, params: SshIssuerPath) -> Result<R
     }
     cx.store.remove::<SshIssuersConfig>("");
     let response = response.with_warning(format!(
-        "Deleted issuer {} (reference {}), which was the default. Roles that name no issuer cannot sign until you set a default at config/issuers.",
+        "Deleted issuer {} (reference {}), which was the default. Roles that name no issuer \
+         cannot sign until you set a default at config/issuers.",
         issuer.id, params.issuer_ref
     ));
     warn_of_referencing_roles(cx.store, response, DEFAULT_ISSUER_REF).await
 }
 
-/// Removes all.
 pub(super) async fn delete_all_issuers(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let ids = cx.store.names::<SshIssuer>("").await?;
     for id in &ids {
@@ -450,7 +461,6 @@ struct SshIssuerListEntry {
     public_key: String,
 }
 
-/// Lists.
 pub(super) async fn list_issuers(
     cx: Cx<'_>,
     (): (),
@@ -475,7 +485,6 @@ pub(super) async fn list_issuers(
     }))
 }
 
-/// Shows which is the default.
 pub(super) async fn read_issuers_config(
     cx: Cx<'_>,
     (): (),
@@ -486,7 +495,6 @@ pub(super) async fn read_issuers_config(
         .ok_or_else(|| Failure::bad_request("no default issuer currently configured"))
 }
 
-/// Changes that.
 pub(super) async fn set_default_issuer(
     cx: Cx<'_>,
     params: SshIssuersConfig,
@@ -496,6 +504,7 @@ pub(super) async fn set_default_issuer(
             "default must be the name or ID of an issuer",
         ));
     }
+
     let issuer = resolve_issuer(cx.store, &params.default).await;
     let issuer = match issuer {
         Err(Failure::BadRequest(reason)) => {
@@ -505,12 +514,14 @@ pub(super) async fn set_default_issuer(
         }
         other => other?,
     };
+
     let previous_id = default_issuer_id(cx.store).await?;
     if previous_id.as_deref() == Some(issuer.id.as_str()) {
         return strongroom_kit::store::warning("That issuer is the default already.");
     }
     let config = SshIssuersConfig { default: issuer.id };
     cx.store.put("", &config)?;
+
     let response = Response::from_data(&config)?;
     Ok(match previous_id {
         None => response,
@@ -521,7 +532,7 @@ pub(super) async fn set_default_issuer(
     })
 }
 
-/// Shows its public key alone.
+/// Returns an issuer's public key as plain text.
 pub(super) async fn read_public_key(
     cx: Cx<'_>,
     params: SshIssuerPath,

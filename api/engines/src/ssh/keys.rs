@@ -1,4 +1,4 @@
-//! Keys that sign certificates, and keys that are made for who asks. aws-lc-rs makes them and signs; `ssh-key` knows SSH's formats.
+//! CA keys, and the key pairs generated for clients. aws-lc-rs generates them and signs; `ssh-key` handles the SSH formats.
 
 use ::rsa::pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _};
 use aws_lc_rs::{
@@ -7,8 +7,9 @@ use aws_lc_rs::{
     rand::SystemRandom,
     rsa::{self, KeySize},
     signature::{
-        self as s, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair as _,
-        RsaSignatureEncoding,
+        ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING,
+        ECDSA_P521_SHA512_FIXED_SIGNING, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair,
+        KeyPair as _, RSA_PKCS1_SHA256, RSA_PKCS1_SHA512, RsaSignatureEncoding,
     },
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -36,10 +37,11 @@ pub(super) fn crypto_failure<E>(_: E) -> Failure {
     Failure::Internal("a cryptographic operation on an SSH key failed".to_owned())
 }
 
-/// What an issuer signs with: a seed for Ed25519, else PKCS#8; in base64.
+/// The private key of an issuer, or one generated for a client.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct SshPrivateKey {
     kind: SshKeyType,
+    /// In base64: the seed for Ed25519, and PKCS#8 for the other types.
     key: Secret,
 }
 
@@ -48,15 +50,15 @@ impl StoredRecord for SshPrivateKey {
     const WRAPPED: bool = true;
 }
 
-/// What somebody wants: a type by any of its names, and bits, if that leaves a choice.
+/// The type and size of a key to generate.
 pub(super) struct SshKeySpec {
     kind: SshKeyType,
-    /// RSA's.
+    /// Ignored unless `kind` is RSA.
     rsa_size: KeySize,
 }
 
 impl SshKeySpec {
-    /// `rsa` if nothing is said.
+    /// Parses the request fields `key_type` and `key_bits`. An empty type means RSA, and 0 bits the default size.
     pub(super) fn parse(type_name: &str, bits: u32) -> Result<Self, Failure> {
         let kind = match (type_name, bits) {
             ("" | "rsa" | "ssh-rsa", _) => Ok(SshKeyType::Rsa),
@@ -70,6 +72,7 @@ impl SshKeySpec {
             (other, _) => Err(format!("unknown ssh key pair algorithm: {other}")),
         }
         .map_err(Failure::BadRequest)?;
+
         let size = match (kind, bits) {
             (SshKeyType::Rsa, 0 | 4096) => KeySize::Rsa4096,
             (SshKeyType::Rsa, 3072) => KeySize::Rsa3072,
@@ -89,13 +92,13 @@ impl SshKeySpec {
                 ));
             }
         };
+
         Ok(Self {
             kind,
             rsa_size: size,
         })
     }
 
-    /// Makes one.
     pub(super) async fn generate(&self) -> Result<SshPrivateKey, Failure> {
         let key = match self.kind {
             SshKeyType::Ed25519 => random::bytes(32)?,
@@ -118,7 +121,7 @@ impl SshKeySpec {
     }
 }
 
-/// A public key as `ssh-keygen` writes it, or its base64 alone.
+/// Parses a public key in the format of `ssh-keygen`, or just its base64 part.
 pub(super) fn parse_public_key(text: &str) -> Option<PublicKey> {
     let text = encoding::trimmed(text);
     let decode = |text| PublicKey::from_bytes(&encoding::base64(text).ok()?).ok();
@@ -135,14 +138,14 @@ fn rsa_to_pkcs8(pair: &rsa::KeyPair) -> Result<Zeroizing<Vec<u8>>, Failure> {
 
 fn ecdsa_algorithm(kind: SshKeyType) -> Result<&'static EcdsaSigningAlgorithm, Failure> {
     match kind {
-        SshKeyType::P256 => Ok(&s::ECDSA_P256_SHA256_FIXED_SIGNING),
-        SshKeyType::P384 => Ok(&s::ECDSA_P384_SHA384_FIXED_SIGNING),
-        SshKeyType::P521 => Ok(&s::ECDSA_P521_SHA512_FIXED_SIGNING),
+        SshKeyType::P256 => Ok(&ECDSA_P256_SHA256_FIXED_SIGNING),
+        SshKeyType::P384 => Ok(&ECDSA_P384_SHA384_FIXED_SIGNING),
+        SshKeyType::P521 => Ok(&ECDSA_P521_SHA512_FIXED_SIGNING),
         SshKeyType::Ed25519 | SshKeyType::Rsa => Err(crypto_failure(())),
     }
 }
 
-/// A number that is not negative, as SSH has it (RFC 4251): no zeros in front, but for one where the first bit is set.
+/// Converts an unsigned big-endian number to the contents of an SSH `mpint` (RFC 4251): no leading zeros, except one if the top bit is set.
 pub(super) fn mpint_bytes(bytes: &[u8]) -> Vec<u8> {
     let zeros = bytes.iter().take_while(|byte| **byte == 0).count();
     let bytes = bytes.get(zeros..).unwrap_or_default();
@@ -166,7 +169,7 @@ impl SshPrivateKey {
         }
     }
 
-    /// Runs `work` with this key: in the CPU pool, unless its type is fast.
+    /// Runs `operation` with this key: inline for the fast key types, and on the CPU pool for the others.
     pub(super) async fn run_scheduled<T: Send + 'static>(
         self,
         operation: impl FnOnce(Self) -> Result<T, Failure> + Send + 'static,
@@ -175,8 +178,7 @@ impl SshPrivateKey {
         cpu_pool::run_on_cpu_pool_if(is_heavy, move || operation(self)).await?
     }
 
-    /// One from elsewhere: in OpenSSH's format, in PKCS#8, or in that of its own standard. `None`: it is none, has a passphrase, or is of a type
-    /// that does not sign here.
+    /// Parses a PEM private key in OpenSSH format, PKCS#8, or the algorithm's own format (PKCS#1 or SEC 1). Returns `None` if it is malformed, has a passphrase, or is of an unsupported type.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut blocks = pem::blocks(text).ok()?.into_iter();
         let pem::PemBlock { label, der } =
@@ -206,6 +208,7 @@ impl SshPrivateKey {
             let seed = Zeroizing::new(pair.private.to_bytes());
             return Some(Self::new(SshKeyType::Ed25519, seed.as_slice()));
         }
+
         if let Some(pair) = key.ecdsa() {
             let kind = match pair.curve() {
                 EcdsaCurve::NistP256 => SshKeyType::P256,
@@ -219,9 +222,11 @@ impl SshPrivateKey {
             );
             return Some(Self::new(kind, pair.ok()?.to_pkcs8v1().ok()?.as_ref()));
         }
+
         let pair = key.rsa()?;
         let to_uint = |mpint: &Mpint| ::rsa::BoxedUint::from_be_slice_vartime(mpint.as_bytes());
-        let (public, private) = (pair.public(), pair.private());
+        let public = pair.public();
+        let private = pair.private();
         let key = ::rsa::PrivateKey::from_components(
             to_uint(public.n()),
             to_uint(public.e()),
@@ -237,7 +242,6 @@ impl SshPrivateKey {
         key.map(Zeroizing::new).map_err(crypto_failure)
     }
 
-    /// Its public half.
     pub(super) fn public_key(&self) -> Result<PublicKey, Failure> {
         let key = self.decode_key()?;
         let data: KeyData = match self.kind {
@@ -271,7 +275,7 @@ impl SshPrivateKey {
         Ok(PublicKey::new(data, ""))
     }
 
-    /// As its owner takes it.
+    /// Encodes the private key for the client: in OpenSSH format for Ed25519, PKCS#1 for RSA, and SEC 1 for ECDSA.
     pub(super) fn to_pem(&self) -> Result<Secret, Failure> {
         let key = self.decode_key()?;
         let text = match self.kind {
@@ -291,7 +295,7 @@ impl SshPrivateKey {
                     PrivateKey::new(KeypairData::Ed25519(pair), "").map_err(crypto_failure)?;
                 key.to_openssh(LineEnding::LF).map_err(crypto_failure)?
             }
-            // PKCS#8 has PKCS#1 inside, behind 26 bytes: for keys of this size all lengths take three.
+            // PKCS#8 wraps the PKCS#1 key in a header of 26 bytes: at these key sizes, every length field takes three.
             SshKeyType::Rsa => {
                 let pkcs1_der = key.get(26..).ok_or(()).map_err(crypto_failure)?;
                 rsa::KeyPair::from_der(pkcs1_der).map_err(crypto_failure)?;
@@ -308,7 +312,7 @@ impl SshPrivateKey {
         Ok(Secret::from(text))
     }
 
-    /// For certificates. `algorithm`: how RSA signs, by SSH's name; `default` is by SHA-256.
+    /// Returns a certificate signer. `algorithm` is the SSH name of the signature algorithm for RSA keys; `default` uses SHA-256.
     pub(super) fn signer(&self, algorithm: &str) -> Result<SshCertificateSigner, Failure> {
         let hash = match algorithm {
             "ssh-rsa" => None,
@@ -325,6 +329,7 @@ impl SshPrivateKey {
     fn sign(&self, message: &[u8], hash: Option<HashAlg>) -> Result<Signature, Failure> {
         let key = self.decode_key()?;
         let random = SystemRandom::new();
+
         let (algorithm, signature) = match self.kind {
             SshKeyType::Ed25519 => {
                 let pair = Ed25519KeyPair::from_seed_unchecked(&key).map_err(crypto_failure)?;
@@ -332,8 +337,8 @@ impl SshPrivateKey {
             }
             SshKeyType::Rsa => {
                 let encoding: Option<&'static RsaSignatureEncoding> = match hash {
-                    Some(HashAlg::Sha512) => Some(&s::RSA_PKCS1_SHA512),
-                    Some(_) => Some(&s::RSA_PKCS1_SHA256),
+                    Some(HashAlg::Sha512) => Some(&RSA_PKCS1_SHA512),
+                    Some(_) => Some(&RSA_PKCS1_SHA256),
                     None => None,
                 };
                 let signature = if let Some(encoding) = encoding {
@@ -343,7 +348,7 @@ impl SshPrivateKey {
                         .map_err(crypto_failure)?;
                     signature
                 } else {
-                    // Only old servers take it, and aws-lc-rs does not make it.
+                    // SHA-1 is only for legacy servers, and aws-lc-rs does not sign with it.
                     let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, message);
                     let key = ::rsa::PrivateKey::from_pkcs8_der(&key).map_err(crypto_failure)?;
                     let scheme = ::rsa::Pkcs1v15Sign::new::<Sha1>();
@@ -364,14 +369,16 @@ impl SshPrivateKey {
                 (self.public_key()?.algorithm(), blob)
             }
         };
+
         Signature::new(algorithm, signature).map_err(crypto_failure)
     }
 }
 
-/// What certificates are signed with.
+/// Signs certificates with a stored private key.
 pub(super) struct SshCertificateSigner {
     private: SshPrivateKey,
     public: KeyData,
+    /// The hash for RSA signatures. `None` selects SHA-1 (`ssh-rsa`).
     hash: Option<HashAlg>,
 }
 

@@ -1,6 +1,6 @@
 //! Issuers whose key stays in an HSM.
 //!
-//! `ssh-key` cannot wait for a signature. So a certificate is built twice: to learn what is to be signed, and with the signature.
+//! `ssh-key` cannot await a signature, so each certificate is built twice: first to capture the message to sign, and then with the HSM's signature.
 
 use std::sync::OnceLock;
 
@@ -18,7 +18,7 @@ use x509_parser::{prelude::FromDer as _, public_key::RSAPublicKey, x509::Subject
 
 use super::keys::{crypto_failure, length_prefixed, mpint_bytes};
 
-/// Its public half.
+/// Returns the public key of a managed key in SSH form.
 pub(super) fn public_key(key: &ManagedKey) -> Result<PublicKey, Failure> {
     let (_, spki) = SubjectPublicKeyInfo::from_der(&key.public).map_err(crypto_failure)?;
     let bytes = &spki.subject_public_key.data;
@@ -38,7 +38,7 @@ pub(super) fn public_key(key: &ManagedKey) -> Result<PublicKey, Failure> {
     Ok(PublicKey::new(data, ""))
 }
 
-/// Signs one certificate, and no other.
+/// A signer that holds the signature of one certificate, and refuses to sign any other.
 pub(super) struct SshManagedKeySigner {
     public: KeyData,
     message: OnceLock<Vec<u8>>,
@@ -46,7 +46,7 @@ pub(super) struct SshManagedKeySigner {
 }
 
 impl SshManagedKeySigner {
-    /// Has the HSM sign `draft`. `algorithm`: how RSA signs, by SSH's name.
+    /// Has the HSM sign the certificate that `builder` describes. `algorithm` is the SSH name of the signature algorithm for RSA keys.
     pub(super) async fn new(
         key: &ManagedKey,
         algorithm: &str,
@@ -66,17 +66,19 @@ impl SshManagedKeySigner {
             (ManagedKeyType::Ec(384), _) => (public.algorithm(), &digest::SHA384),
             (ManagedKeyType::Ec(_), _) => (public.algorithm(), &digest::SHA512),
         };
+
         let mut signer = Self {
             public,
             message: OnceLock::new(),
             signature: None,
         };
-        // Fails for want of the signature, and leaves the message.
+        // This fails because there is no signature yet, but it captures the message to sign.
         drop(builder.sign(&signer));
         let hashed = digest(
             hash,
             signer.message.get().ok_or(()).map_err(crypto_failure)?,
         );
+
         let mut signature = key.signer.sign(hashed.as_ref(), false).await?;
         if matches!(key.key_type, ManagedKeyType::Ec(_)) {
             let (r, s) = signature.split_at(signature.len() / 2);
@@ -100,9 +102,9 @@ impl From<&SshManagedKeySigner> for KeyData {
 impl signature::Signer<Signature> for SshManagedKeySigner {
     fn try_sign(&self, message: &[u8]) -> Result<Signature, signature::Error> {
         let is_same = self.message.get_or_init(|| message.to_vec()) == message;
-        self.signature
-            .clone()
-            .filter(|_| is_same)
-            .ok_or_else(signature::Error::new)
+        match &self.signature {
+            Some(signature) if is_same => Ok(signature.clone()),
+            _ => Err(signature::Error::new()),
+        }
     }
 }

@@ -1,17 +1,18 @@
-//! `ssh`: signs keys of people and hosts, so that servers need to know one key only; or gives out passwords that are good for one login.
+//! The SSH secrets engine: signs the keys of users and hosts, so that servers need to trust only one CA key, and issues one-time passwords (OTPs).
 //!
-//! | file | |
+//! | File | Contents |
 //! |---|---|
-//! | `keys.rs` | keys that sign, and keys that are made for who asks |
-//! | `issuers.rs` | the keys that a mount signs with |
-//! | `import.rs` | issuers of another server, with their IDs |
-//! | `roles.rs` | for whom, and for what |
+//! | `keys.rs` | CA keys, and key pairs generated for clients |
+//! | `issuers.rs` | the mount's issuers |
+//! | `managed.rs` | issuers whose key stays in an HSM |
+//! | `import.rs` | import of issuers from another server |
+//! | `roles.rs` | which certificates and OTPs may be issued |
 //! | `sign.rs` | certificates |
-//! | `otp.rs`, `zero_address.rs` | one-time passwords; the roles that issue them for any address |
+//! | `otp.rs`, `zero_address.rs` | OTPs, and the roles that issue them for any address |
 //!
 //! Invariants
-//! - Private keys lie behind the HSM's layer, whatever the mount was made with.
-//! - A one-time password is stored as its hash, and goes with its first use.
+//! - Private keys are seal-wrapped, regardless of the mount's options.
+//! - An OTP is stored only as its hash, and is deleted on first use.
 
 pub(crate) mod import;
 mod issuers;
@@ -32,7 +33,6 @@ use strongroom_kit::{
 
 use crate::snapshots::{READ_SNAPSHOT_FIELDS, RECOVER_SNAPSHOT_FIELDS};
 
-/// The table.
 pub(super) fn endpoints() -> Endpoints {
     let description = "Signs SSH certificates and issues one-time passwords (OTPs) for SSH";
     let rows = issuer_rows().into_iter().chain(role_rows());
@@ -92,7 +92,7 @@ struct TidyDynamicKeysResponse {
     message: &'static str,
 }
 
-/// Vault cleans up after a role type that it has removed. Strongroom never had that type, so there is nothing to remove.
+/// In Vault, this cleans up after a role type that was removed. Strongroom never had that type, so there is nothing to remove.
 async fn tidy_dynamic_keys(_: Cx<'_>, (): ()) -> Result<Data<TidyDynamicKeysResponse>, Failure> {
     Ok(Data(TidyDynamicKeysResponse {
         message: "Removed 0 of 0 host keys.",

@@ -1,6 +1,6 @@
-//! `creds/…`, `verify`, `lookup`: passwords that are good for one login to one host. The host asks here whose a password is.
+//! `creds/…`, `verify` and `lookup`: one-time passwords (OTPs), each valid for one login to one host. The host calls `verify` to learn which user an OTP belongs to.
 //!
-//! A password is found by its hash and by the time until when it is good, so that unused ones can be found.
+//! An OTP is stored under its hash, in a folder for the period in which it expires, so that unused ones can be found and removed.
 
 use std::net::IpAddr;
 
@@ -12,15 +12,15 @@ use super::{
     roles::{SshRole, split_commas},
     zero_address::SshZeroAddressConfig,
 };
-use crate::names::check_name_with_at as check_name;
+use crate::names::check_name_with_at;
 
-/// What a password is for.
+/// The host, role and user for which an OTP was issued.
 #[derive(Serialize, Deserialize)]
 struct SshOtpRecord {
     ip: String,
     role_name: String,
     username: String,
-    /// Seconds since the Unix epoch.
+    /// Expiry time, in seconds since the Unix epoch.
     until: u64,
 }
 
@@ -28,15 +28,15 @@ impl StoredRecord for SshOtpRecord {
     const FOLDER: &str = "otp";
 }
 
-/// The longest that a password is good, seconds.
+/// Maximum TTL of an OTP (32 days). It is also the length of a period, so a valid OTP is in the folder of the current period or the next.
 const MAX_OTP_TTL_SECS: u64 = 2_764_800;
 
-/// Where a password is whose end lies in this period.
+/// Returns the storage path of an OTP that expires in `period`.
 fn otp_path(period: u64, otp: &str) -> String {
     format!("{period}/{}", hex::encode(Sha256::digest(otp)))
 }
 
-/// Removes passwords that nobody has used in time, some of them.
+/// Removes unused OTPs of past periods, at most 1,000 per period in one call.
 async fn remove_expired_otps(cx: Cx<'_>) -> Result<(), Failure> {
     for folder in cx.store.names::<SshOtpRecord>("").await? {
         let period = folder.trim_end_matches('/').parse::<u64>();
@@ -89,16 +89,16 @@ fn parse_ip(text: &str) -> Result<IpAddr, Failure> {
     address.map_err(|_| Failure::BadRequest(format!("Invalid IP {text:?}")))
 }
 
-/// Makes one.
 pub(super) async fn generate_otp(
     cx: Cx<'_>,
     params: GenerateSshOtpRequest,
 ) -> Result<Response, Failure> {
-    check_name(&params.role)?;
+    check_name_with_at(&params.role)?;
     let host = parse_ip(&params.ip)?;
     let role = cx.store.get::<SshRole>(&params.role).await?;
     let role =
         role.ok_or_else(|| Failure::BadRequest(format!("Role {:?} not found", params.role)))?;
+
     let username = match (params.username.as_str(), role.default_user.as_str()) {
         ("", "") => {
             return Err(Failure::bad_request(
@@ -108,6 +108,7 @@ pub(super) async fn generate_otp(
         ("", default_user) => default_user.to_owned(),
         (requested_user, _) => requested_user.to_owned(),
     };
+
     let allowed = split_commas(&role.allowed_users);
     let is_allowed = role.allowed_users == "*" || allowed.contains(&username);
     if username != role.default_user && !is_allowed {
@@ -117,6 +118,7 @@ pub(super) async fn generate_otp(
             "Username is not present is allowed users list"
         }));
     }
+
     let zero_address_config = cx
         .store
         .get::<SshZeroAddressConfig>("")
@@ -128,6 +130,7 @@ pub(super) async fn generate_otp(
             "Error validating IP: IP does not belong to role",
         ));
     }
+
     remove_expired_otps(cx).await?;
     let otp = random::uuid()?;
     let ttl = cx.request.mount.default_lease_ttl.min(MAX_OTP_TTL_SECS);
@@ -140,6 +143,7 @@ pub(super) async fn generate_otp(
     };
     cx.store
         .put(&otp_path(expires_at / MAX_OTP_TTL_SECS, &otp), &stored)?;
+
     let response = Response::from_data(&SshOtpResponse {
         ip: stored.ip,
         key: otp.into(),
@@ -161,8 +165,9 @@ pub(super) struct VerifySshOtpRequest {
     otp: Secret,
 }
 
-/// What hosts ask to see whether they reach the server.
-const ECHO_REQUEST_AND_RESPONSE: (&str, &str) = ("verify-echo-request", "verify-echo-response");
+/// The OTP that hosts send to check that they can reach the server.
+const ECHO_REQUEST: &str = "verify-echo-request";
+const ECHO_RESPONSE: &str = "verify-echo-response";
 
 #[derive(Serialize, JsonSchema)]
 struct SshEchoResponse {
@@ -180,17 +185,18 @@ struct VerifySshOtpResponse {
     username: String,
 }
 
-/// Says whose it is, once.
+/// Consumes an OTP, and returns the host, role and user for which it was issued.
 pub(super) async fn verify_otp(
     cx: Cx<'_>,
     params: VerifySshOtpRequest,
 ) -> Result<Response, Failure> {
     let otp = params.otp.reveal();
-    if otp == ECHO_REQUEST_AND_RESPONSE.0 {
+    if otp == ECHO_REQUEST {
         return Response::from_data(&SshEchoResponse {
-            message: ECHO_REQUEST_AND_RESPONSE.1,
+            message: ECHO_RESPONSE,
         });
     }
+
     let period = cx.now() / MAX_OTP_TTL_SECS;
     for path in [otp_path(period, otp), otp_path(period + 1, otp)] {
         let Some(record) = cx.store.get::<SshOtpRecord>(&path).await? else {
@@ -224,7 +230,7 @@ pub(super) struct LookupSshRolesResponse {
     roles: Option<Vec<String>>,
 }
 
-/// Lists roles that give passwords for a host.
+/// Lists the roles that issue OTPs for a host.
 pub(super) async fn lookup_roles(
     cx: Cx<'_>,
     params: LookupSshRolesRequest,
@@ -243,11 +249,10 @@ pub(super) async fn lookup_roles(
             roles.push(name);
         }
     }
-    let roles = (!roles.is_empty()).then_some(roles);
+    let roles = if roles.is_empty() { None } else { Some(roles) };
     Ok(Data(LookupSshRolesResponse { roles }))
 }
 
-/// Shows them.
 pub(super) async fn read_zero_address(
     cx: Cx<'_>,
     (): (),
@@ -255,7 +260,6 @@ pub(super) async fn read_zero_address(
     cx.store.get_or_not_found("").await.map(Data)
 }
 
-/// Changes which there are.
 pub(super) async fn write_zero_address(
     cx: Cx<'_>,
     params: SshZeroAddressConfig,

@@ -10,7 +10,7 @@ use strongroom_kit::{
     fields::{self, RawField, StringMap, comma_pairs},
 };
 
-use crate::names::check_name_with_at as check_name;
+use crate::names::check_name_with_at;
 
 /// An SSH role, for certificates or for one-time passwords.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
@@ -82,7 +82,7 @@ pub(super) struct SshRole {
     pub(super) exclude_cidr_list: String,
     /// OTP roles: SSH port of the hosts. It is only returned to the client with each OTP.
     pub(super) port: u16,
-    /// The role was written without `allow_commas_in_identity_templates`, and has a template that [`is_metadata_template`].
+    /// Lets metadata templates (see [`is_metadata_template`]) expand to lists. Set if the role has one and was written without `allow_commas_in_identity_templates`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schemars(skip)]
     splits_metadata: bool,
@@ -128,7 +128,7 @@ impl Default for SshRole {
 
 const DEFAULT: &str = "default";
 const ALLOW_COMMAS_FIELD: &str = "allow_commas_in_identity_templates";
-/// What is shown of a role that gives out passwords.
+/// The fields that reading an OTP role returns.
 const OTP_ROLE_FIELDS: [&str; 6] = [
     "allowed_users",
     "cidr_list",
@@ -137,7 +137,7 @@ const OTP_ROLE_FIELDS: [&str; 6] = [
     "key_type",
     "port",
 ];
-/// What is not shown of one that signs.
+/// The fields that reading a CA role omits.
 const OTP_ONLY_FIELDS: [&str; 3] = ["cidr_list", "exclude_cidr_list", "port"];
 
 impl StoredRecord for SshRole {
@@ -165,17 +165,15 @@ impl SshRole {
             || self.allowed_domains_template && contains_template(&self.allowed_domains)
     }
 
-    /// Whether there are passwords for the host at this address.
+    /// Whether `host` is in `cidr_list` and not in `exclude_cidr_list`.
     pub(super) fn covers_host(&self, host: IpAddr) -> bool {
-        let (included, excluded) = (
-            split_commas(&self.cidr_list),
-            split_commas(&self.exclude_cidr_list),
-        );
+        let included = split_commas(&self.cidr_list);
+        let excluded = split_commas(&self.exclude_cidr_list);
         let is_excluded = !excluded.is_empty() && addresses::allows(&excluded, host);
         !included.is_empty() && addresses::allows(&included, host) && !is_excluded
     }
 
-    /// Says what was left open, and finds what cannot be.
+    /// Fills in defaults for empty fields, and rejects invalid settings.
     fn normalize_and_validate(&mut self) -> Result<(), Failure> {
         self.key_type.make_ascii_lowercase();
         match self.key_type.as_str() {
@@ -227,8 +225,9 @@ impl SshRole {
     }
 }
 
-/// Whether `item` is nothing but one metadata value that operators write. Whoever writes it can name any principal already, so a list gives them
-/// nothing more. That is not so for a name or an alias's metadata, which users may choose at their identity provider, or beside a prefix.
+/// Whether `item` consists of exactly one placeholder for metadata that operators write.
+///
+/// An operator who writes that metadata can already name any principal, so a list grants nothing more. This does not hold for a name or an alias's metadata, which users may choose at their identity provider, or for a placeholder combined with a prefix.
 fn is_metadata_template(item: &str) -> bool {
     let placeholder = item
         .strip_prefix("{{")
@@ -244,7 +243,7 @@ fn is_metadata_template(item: &str) -> bool {
     )
 }
 
-/// The items of a list with commas.
+/// Splits a comma-separated list into its trimmed, non-empty items.
 pub(super) fn split_commas(list: &str) -> Vec<String> {
     let items = list.split(',').map(str::trim);
     let items = items.filter(|item| !item.is_empty());
@@ -259,10 +258,12 @@ pub(super) struct SshRolePath {
     pub(super) role: String,
 }
 
-/// Makes one, or puts another in its place: what is not said is as usual, not as it was.
+/// Creates or replaces a role. Omitted fields get their defaults, not their previous values.
 pub(super) async fn write_role(cx: Cx<'_>, change: PartialUpdate<SshRole>) -> Result<(), Failure> {
-    check_name(&change.name)?;
+    check_name_with_at(&change.name)?;
     let mut role = change.apply_to(None)?;
+
+    // These two maps may also be given as strings of comma-separated pairs.
     for (name, pairs) in [
         (
             "default_critical_options",
@@ -280,6 +281,7 @@ pub(super) async fn write_role(cx: Cx<'_>, change: PartialUpdate<SshRole>) -> Re
             *pairs = parsed.map_err(|error| Failure::BadRequest(error.to_string()))?;
         }
     }
+
     role.normalize_and_validate()?;
     role.splits_metadata = !change.has_field(ALLOW_COMMAS_FIELD)
         && role.has_metadata_template()
@@ -287,12 +289,11 @@ pub(super) async fn write_role(cx: Cx<'_>, change: PartialUpdate<SshRole>) -> Re
     cx.store.put(&change.name, &role)
 }
 
-/// Shows one.
 pub(super) async fn read_role(
     cx: Cx<'_>,
     SshRolePath { role }: SshRolePath,
 ) -> Result<Data<Map<String, Value>>, Failure> {
-    check_name(&role)?;
+    check_name_with_at(&role)?;
     let role: SshRole = cx.store.get_or_not_found(&role).await?;
     let mut response = fields::to_object(&role)?;
     // Neither true nor false describes such a role, and writing either back would change it.
@@ -310,12 +311,11 @@ pub(super) async fn read_role(
     Ok(Data(response))
 }
 
-/// Removes one.
 pub(super) async fn delete_role(
     cx: Cx<'_>,
     SshRolePath { role }: SshRolePath,
 ) -> Result<(), Failure> {
-    check_name(&role)?;
+    check_name_with_at(&role)?;
     super::zero_address::remove_zero_address_role(cx.store, &role).await?;
     cx.store.remove::<SshRole>(&role);
     Ok(())
@@ -339,7 +339,6 @@ struct SshRoleListEntry {
     issuer_ref: Option<String>,
 }
 
-/// Lists.
 pub(super) async fn list_roles(cx: Cx<'_>, (): ()) -> Result<Data<SshRoleListResponse>, Failure> {
     let keys = cx.store.names_page::<SshRole>("", &cx.page()?).await?;
     if keys.is_empty() {

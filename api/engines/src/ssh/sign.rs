@@ -1,4 +1,4 @@
-//! `sign/…` and `issue/…`: certificates.
+//! `sign/…` and `issue/…`: checks certificate requests against their role, and signs the certificates.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ use super::{
     managed::SshManagedKeySigner,
     roles::{self, SshRole},
 };
-use crate::names::check_name_with_at as check_name;
+use crate::names::check_name_with_at;
 
 /// A public key to sign, and the contents of its certificate.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -92,13 +92,13 @@ struct SshCertificateResponse {
 }
 
 async fn load_ca_role(cx: Cx<'_>, name: &str) -> Result<SshRole, Failure> {
-    check_name(name)?;
+    check_name_with_at(name)?;
     let role = cx.store.get::<SshRole>(name).await?;
     let role = role.filter(SshRole::is_ca);
     role.ok_or_else(|| Failure::BadRequest(format!("Unknown role: {name}")))
 }
 
-/// Signs a key.
+/// Signs a certificate for the caller's public key.
 pub(super) async fn sign_key(cx: Cx<'_>, params: SignSshKeyRequest) -> Result<Response, Failure> {
     let role = load_ca_role(cx, &params.role).await?;
     if params.public_key.is_empty() {
@@ -109,6 +109,7 @@ pub(super) async fn sign_key(cx: Cx<'_>, params: SignSshKeyRequest) -> Result<Re
             "failed to parse public_key as SSH key: expected a public key in OpenSSH format",
         )
     })?;
+
     let (type_names, bits) = key_type_names_and_bits(key.key_data());
     check_key_length(&role, type_names, bits).map_err(|reason| {
         let reason = match reason {
@@ -122,11 +123,12 @@ pub(super) async fn sign_key(cx: Cx<'_>, params: SignSshKeyRequest) -> Result<Re
             "public_key failed to meet the key requirements: {reason}"
         ))
     })?;
+
     let (signed, warning) = sign_certificate(cx, &role, &params, &key).await?;
     response_with_warning(&signed, warning)
 }
 
-/// Makes a key, and signs it.
+/// Generates a key pair, and signs a certificate for it.
 pub(super) async fn issue_certificate(
     cx: Cx<'_>,
     params: IssueSshCertificateRequest,
@@ -137,6 +139,7 @@ pub(super) async fn issue_certificate(
     let (public, private) = key
         .run_scheduled(|key| Ok((key.public_key()?, key.to_pem()?)))
         .await?;
+
     let (type_names, bits) = key_type_names_and_bits(public.key_data());
     check_key_length(&role, type_names, bits).map_err(|violation| match violation {
         SshKeyLengthError::TypeNotAllowed => {
@@ -146,7 +149,8 @@ pub(super) async fn issue_certificate(
             "provided key_bits value not in list of role's allowed_user_key_types",
         ),
     })?;
-    // As in Vault, it is spelled as in the request.
+
+    // As in Vault, the response spells the key type as the request did.
     let private_key_type = if params.key_type.is_empty() {
         "rsa".to_owned()
     } else {
@@ -162,6 +166,7 @@ pub(super) async fn issue_certificate(
         critical_options: params.critical_options,
         extensions: params.extensions,
     };
+
     let (signed, warning) = sign_certificate(cx, &role, &params, &public).await?;
     let signed = SshCertificateResponse {
         private_key: Some(private),
@@ -182,7 +187,7 @@ fn response_with_warning(
     })
 }
 
-/// Names by which `allowed_user_key_lengths` can know a key, and its bits; 0: they say nothing.
+/// Returns the names under which `allowed_user_key_lengths` may list the type of `key`, and its size in bits. The size is 0 if it is not checked.
 fn key_type_names_and_bits(key: &KeyData) -> (&'static [&'static str], u32) {
     if let Some(key) = key.rsa() {
         return (&["rsa", "ssh-rsa"], key.key_size());
@@ -219,18 +224,20 @@ fn check_key_length(
     if allowed.is_empty() {
         return Ok(());
     }
+
     let mut is_type_allowed = false;
     for name in type_names {
         let Some(lengths) = allowed.get(*name) else {
             continue;
         };
         is_type_allowed = true;
-        // The name of a curve, or Ed25519, says it already.
+        // The name of a curve, or Ed25519, already determines the size.
         let type_implies_size = bits == 0 || name.starts_with("ecdsa-");
         if type_implies_size || lengths.contains(&bits) {
             return Ok(());
         }
     }
+
     Err(if is_type_allowed {
         SshKeyLengthError::BitsNotAllowed
     } else {
@@ -244,37 +251,48 @@ fn unrendered_template_error(template: &str) -> Failure {
     ))
 }
 
-/// `text` as it is for the caller. As in Vault, it stays as it is for who has no entity.
+/// Expands the identity templates in `text` for the caller, if `is_template`. As in Vault, `text` is unchanged for a caller without an entity.
 async fn render_identity_template(
     cx: Cx<'_>,
     text: &str,
     is_template: bool,
 ) -> Result<String, Failure> {
+    if !is_template || !text.contains("{{") {
+        return Ok(text.to_owned());
+    }
     let caller = cx
         .request
         .caller
         .filter(|caller| !caller.entity_id.is_empty());
-    let Some(caller) = caller.filter(|_| is_template && text.contains("{{")) else {
+    let Some(caller) = caller else {
         return Ok(text.to_owned());
     };
     let rendered = cx.request.identities.fill(caller.entity_id, text).await?;
     rendered.ok_or_else(|| unrendered_template_error(text))
 }
 
-/// Names that a role allows, and whether that is every name.
+/// The principals that a role allows a caller to request.
+enum SshAllowedPrincipals {
+    Any,
+    /// Usernames for user certificates, or domains for host certificates.
+    Listed(Vec<String>),
+}
+
+/// Expands the role's `allowed_domains` or `allowed_users` for the caller.
 async fn allowed_principals(
     cx: Cx<'_>,
     role: &SshRole,
-    is_host: bool,
-) -> Result<(Vec<String>, bool), Failure> {
-    let (list, is_template) = if is_host {
+    cert_type: CertType,
+) -> Result<SshAllowedPrincipals, Failure> {
+    let (list, is_template) = if cert_type.is_host() {
         (&role.allowed_domains, role.allowed_domains_template)
     } else {
         (&role.allowed_users, role.allowed_users_template)
     };
     if list == "*" {
-        return Ok((Vec::new(), true));
+        return Ok(SshAllowedPrincipals::Any);
     }
+
     let mut names = Vec::new();
     for item in roles::split_commas(list) {
         let name = render_identity_template(cx, &item, is_template).await?;
@@ -282,9 +300,10 @@ async fn allowed_principals(
             names.push(name);
             continue;
         }
-        // What somebody is called cannot make a list, or a wildcard, unless the role says so.
+
+        // An identity value expands to a wildcard or a list only if the role allows it.
         if name == "*" && role.allow_wildcards_in_identity_templates {
-            return Ok((Vec::new(), true));
+            return Ok(SshAllowedPrincipals::Any);
         }
         if role.allows_commas_in(&item) {
             names.extend(roles::split_commas(&name));
@@ -292,43 +311,46 @@ async fn allowed_principals(
             names.push(name);
         }
     }
-    Ok((names, false))
+    Ok(SshAllowedPrincipals::Listed(names))
 }
 
-/// For whom the certificate is.
+/// Returns the principals of the certificate, after checking that the role allows each of them.
 async fn resolve_principals(
     cx: Cx<'_>,
     role: &SshRole,
     params: &SignSshKeyRequest,
-    is_host: bool,
+    cert_type: CertType,
 ) -> Result<Vec<String>, Failure> {
     let mut requested = roles::split_commas(params.valid_principals.as_deref().unwrap_or_default());
-    if requested.is_empty() && !is_host {
+    if requested.is_empty() && cert_type.is_user() {
         requested = roles::split_commas(
             &render_identity_template(cx, &role.default_user, role.default_user_template).await?,
         );
     }
     requested.sort();
     requested.dedup();
-    let (allowed, allows_any) = allowed_principals(cx, role, is_host).await?;
+
+    let allowed = allowed_principals(cx, role, cert_type).await?;
     if requested.is_empty() {
         if role.allow_empty_principals {
             return Ok(requested);
         }
         return Err(Failure::bad_request(
-            "a certificate with no principals would be valid for everyone; set valid_principals or default_user",
+            "a certificate with no principals would be valid for everyone; set valid_principals \
+             or default_user",
         ));
     }
-    if allows_any {
+    let SshAllowedPrincipals::Listed(allowed) = allowed else {
         return Ok(requested);
-    }
+    };
     if allowed.is_empty() {
         return Err(Failure::bad_request(
             "role is not configured to allow any principals",
         ));
     }
+
     let is_allowed = |name: &String| {
-        if !is_host {
+        if cert_type.is_user() {
             return allowed.contains(name);
         }
         allowed.iter().any(|domain| {
@@ -359,6 +381,7 @@ fn resolve_key_id(
         }
         return Ok(params.key_id.clone());
     }
+
     let caller = cx.request.caller.map_or("", |caller| caller.display_name);
     let template = match role.key_id_format.as_str() {
         "" if caller.is_empty() => "vault-{{public_key_hash}}",
@@ -394,9 +417,10 @@ fn resolve_critical_options(
     Ok(params.critical_options.clone())
 }
 
-const NO_ENTITY_WARNING: &str = "The certificate lacks the default extensions that use identity templates, because the token has no entity.";
+const NO_ENTITY_WARNING: &str = "The certificate lacks the default extensions that use identity \
+                                 templates, because the token has no entity.";
 
-/// And a warning, if some were left out.
+/// Returns the extensions of the certificate, and a warning if any default extensions were omitted.
 async fn resolve_extensions(
     cx: Cx<'_>,
     role: &SshRole,
@@ -411,11 +435,13 @@ async fn resolve_extensions(
         }
         return Ok((params.extensions.clone(), None));
     }
+
     let has_entity = cx
         .request
         .caller
         .is_some_and(|caller| !caller.entity_id.is_empty());
-    let (mut extensions, mut warning) = (StringMap::new(), None);
+    let mut extensions = StringMap::new();
+    let mut warning = None;
     for (name, value) in &role.default_extensions {
         if role.default_extensions_template && value.contains("{{") && !has_entity {
             warning = Some(NO_ENTITY_WARNING);
@@ -427,7 +453,7 @@ async fn resolve_extensions(
     Ok((extensions, warning))
 }
 
-/// Seconds for which it is valid.
+/// Returns the TTL of the certificate. A requested TTL above the maximum is an error, while a default TTL is capped.
 fn resolve_ttl_secs(
     cx: Cx<'_>,
     role: &SshRole,
@@ -445,11 +471,30 @@ fn resolve_ttl_secs(
     Ok(ttl.min(max_ttl))
 }
 
+/// Returns the requested certificate type, after checking that the role allows it.
+fn resolve_cert_type(role: &SshRole, params: &SignSshKeyRequest) -> Result<CertType, Failure> {
+    let (cert_type, name, is_allowed) = match params.cert_type.as_str() {
+        "" | "user" => (CertType::User, "user", role.allow_user_certificates),
+        "host" => (CertType::Host, "host", role.allow_host_certificates),
+        _ => {
+            return Err(Failure::bad_request(
+                "cert_type must be either 'user' or 'host'",
+            ));
+        }
+    };
+    if !is_allowed {
+        return Err(Failure::BadRequest(format!(
+            "cert_type '{name}' is not allowed by role"
+        )));
+    }
+    Ok(cert_type)
+}
+
 fn build_failure() -> Failure {
     Failure::Internal("failed to build an SSH certificate".to_owned())
 }
 
-/// Makes and signs a certificate for `key`.
+/// Builds and signs a certificate for `key`. Returns the response and an optional warning.
 async fn sign_certificate(
     cx: Cx<'_>,
     role: &SshRole,
@@ -457,25 +502,8 @@ async fn sign_certificate(
     key: &PublicKey,
 ) -> Result<(SshCertificateResponse, Option<&'static str>), Failure> {
     let key_id = resolve_key_id(cx, role, params, key)?;
-    let is_host = match params.cert_type.as_str() {
-        "" | "user" => false,
-        "host" => true,
-        _ => {
-            return Err(Failure::bad_request(
-                "cert_type must be either 'user' or 'host'",
-            ));
-        }
-    };
-    let (is_allowed, name) = match is_host {
-        true => (role.allow_host_certificates, "host"),
-        false => (role.allow_user_certificates, "user"),
-    };
-    if !is_allowed {
-        return Err(Failure::BadRequest(format!(
-            "cert_type '{name}' is not allowed by role"
-        )));
-    }
-    let principals = resolve_principals(cx, role, params, is_host).await?;
+    let cert_type = resolve_cert_type(role, params)?;
+    let principals = resolve_principals(cx, role, params, cert_type).await?;
     let ttl = resolve_ttl_secs(cx, role, params.ttl)?;
     let critical_options = resolve_critical_options(role, params)?;
     let (extensions, warning) = resolve_extensions(cx, role, params).await?;
@@ -486,6 +514,8 @@ async fn sign_certificate(
     let serial = u64::from_be_bytes(serial.as_slice().try_into().map_err(|_| build_failure())?);
     let valid_after = cx.now().saturating_sub(role.not_before_duration.0);
     let valid_before = cx.now().saturating_add(ttl);
+
+    // A closure, because signing with a managed key builds the certificate twice.
     let new_builder = || {
         let mut builder = Builder::new(
             nonce.clone(),
@@ -494,11 +524,7 @@ async fn sign_certificate(
             valid_before,
         )?;
         builder.serial(serial)?.key_id(&key_id)?;
-        builder.cert_type(if is_host {
-            CertType::Host
-        } else {
-            CertType::User
-        })?;
+        builder.cert_type(cert_type)?;
         if principals.is_empty() {
             builder.all_principals_valid()?;
         }
@@ -515,10 +541,13 @@ async fn sign_certificate(
     };
     let build_error = |_: ssh_key::Error| {
         Failure::bad_request(
-            "failed to build the certificate: its key is not supported, or it has too many principals",
+            "failed to build the certificate: its key is not supported, or it has too many \
+             principals",
         )
     };
-    let (builder, algorithm) = (new_builder().map_err(build_error)?, &role.algorithm_signer);
+
+    let builder = new_builder().map_err(build_error)?;
+    let algorithm = &role.algorithm_signer;
     let certificate = match &issuer.managed_key_id {
         Some(id) => {
             let key = cx.request.managed_keys.find(ManagedKeyRef::Id(id)).await?;
@@ -528,11 +557,13 @@ async fn sign_certificate(
             )
         }
         None => {
-            let (key, algorithm) = (issuer.load_private_key(cx.store).await?, algorithm.clone());
+            let key = issuer.load_private_key(cx.store).await?;
+            let algorithm = algorithm.clone();
             key.run_scheduled(move |key| Ok(builder.sign(&key.signer(&algorithm)?)))
                 .await?
         }
     };
+
     let certificate = certificate
         .and_then(|built| built.to_openssh())
         .map_err(build_error)?;

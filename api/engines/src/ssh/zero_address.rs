@@ -16,7 +16,7 @@ impl StoredRecord for SshZeroAddressConfig {
     const FOLDER: &str = "config/zeroaddress";
 }
 
-/// Takes a role out that is removed: one that is made later under its name is another.
+/// Removes a deleted role from the list, so that a later role with the same name does not inherit the entry.
 pub(super) async fn remove_zero_address_role(
     store: &Transaction<'_>,
     role: &str,

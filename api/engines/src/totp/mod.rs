@@ -1,8 +1,8 @@
-//! `totp`: generates one-time codes for imported keys, and validates codes for keys generated here.
+//! The TOTP secrets engine: generates one-time codes for imported keys, and validates codes for keys generated here.
 //!
 //! Invariants
-//! - Keys lie behind the HSM's layer, whatever the mount was made with.
-//! - A code is right once.
+//! - Keys are seal-wrapped, regardless of the mount's options.
+//! - A code is accepted only once.
 
 #[cfg(test)]
 mod tests;
@@ -10,13 +10,13 @@ mod tests;
 use percent_encoding::percent_decode_str;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_identity::totp::{self as codes, TotpAlgorithm, TotpParameters};
+use strongroom_identity::totp::{self, TotpAlgorithm, TotpParameters};
 use strongroom_kit::{
     Cx, Data, Endpoint, Endpoints, Failure, Response, Seconds, Secret, StoredRecord,
     UnsupportedField, delete, encoding, fips, list, list_records, random, read, write,
 };
 
-use crate::names::check_name_with_at as check_name;
+use crate::names::check_name_with_at;
 
 const RESPONSE_ONLY_REASON: &str = "it is a field of the response to a read";
 const VALIDATE_IGNORED_FIELDS: &[UnsupportedField] = &[
@@ -25,7 +25,6 @@ const VALIDATE_IGNORED_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::ignored("period", RESPONSE_ONLY_REASON),
 ];
 
-/// The table.
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Endpoints {
     Endpoints::new("totp", "Generates and validates time-based one-time passwords (TOTP)", [
@@ -38,13 +37,14 @@ pub(super) fn endpoints() -> Endpoints {
     ] as [Endpoint; 6])
 }
 
-/// A key.
+/// A stored TOTP key.
 #[derive(Clone, Serialize, Deserialize)]
 struct TotpKey {
-    /// In base32.
+    /// The shared secret, in base32.
     key: Secret,
     issuer: String,
     account_name: String,
+    /// The algorithm, digits, period and skew of the codes. The field name is part of the stored format.
     manner: TotpParameters,
 }
 
@@ -53,7 +53,7 @@ impl StoredRecord for TotpKey {
     const WRAPPED: bool = true;
 }
 
-/// Periods of which the code was used, as long as one of them could be used again. By the key's name.
+/// The time steps whose codes were used, kept for as long as those codes could be replayed. Stored under the key's name.
 #[derive(Default, Serialize, Deserialize)]
 struct TotpUsedSteps(Vec<u64>);
 
@@ -85,7 +85,7 @@ struct TotpKeyResponse {
 }
 
 async fn load_key(cx: Cx<'_>, name: &str) -> Result<TotpKey, Failure> {
-    check_name(name)?;
+    check_name_with_at(name)?;
     let key = cx.store.get::<TotpKey>(name).await?;
     key.ok_or_else(|| Failure::BadRequest(format!("unknown key: {name}")))
 }
@@ -94,7 +94,7 @@ async fn read_key(
     cx: Cx<'_>,
     TotpKeyPath { name }: TotpKeyPath,
 ) -> Result<Data<TotpKeyResponse>, Failure> {
-    check_name(&name)?;
+    check_name_with_at(&name)?;
     let key = cx.store.get_or_not_found::<TotpKey>(&name).await?;
     Ok(Data(TotpKeyResponse {
         account_name: key.account_name,
@@ -106,7 +106,7 @@ async fn read_key(
 }
 
 async fn delete_key(cx: Cx<'_>, TotpKeyPath { name }: TotpKeyPath) -> Result<(), Failure> {
-    check_name(&name)?;
+    check_name_with_at(&name)?;
     cx.store.remove::<TotpKey>(&name);
     cx.store.remove::<TotpUsedSteps>(&name);
     Ok(())
@@ -165,13 +165,13 @@ impl Default for CreateTotpKeyRequest {
     }
 }
 
-/// Largest picture, pixels a side.
+/// Maximum width and height of a QR code.
 const MAX_QR_SIZE_PIXELS: i64 = 2048;
-/// Longest key, bytes.
+/// Maximum size of a generated key.
 const MAX_KEY_BYTES: i64 = 1024;
 
 impl CreateTotpKeyRequest {
-    /// Takes over what stands in `url`.
+    /// Overrides the request's fields with the values in its `otpauth://` URL.
     fn apply_url(&mut self) -> Result<(), Failure> {
         let url = self.url.clone();
         let url = encoding::trimmed(url.reveal());
@@ -180,16 +180,21 @@ impl CreateTotpKeyRequest {
             percent_decode_str(&text).decode_utf8_lossy().into_owned()
         };
         let (base_url, query) = url.split_once('?').unwrap_or((url, ""));
-        let path = base_url
+
+        // The path is the label: `account` or `issuer:account`.
+        let host_and_path = base_url
             .split_once("://")
             .and_then(|(_, rest)| rest.split_once('/'));
-        let path = percent_decode_str(path.map_or("", |(_, path)| path));
-        let path = path.decode_utf8_lossy().into_owned();
-        let (issuer, account) = path.split_once(':').unwrap_or(("", &path));
+        let encoded_label = host_and_path.map_or("", |(_, path)| path);
+        let label = percent_decode_str(encoded_label)
+            .decode_utf8_lossy()
+            .into_owned();
+        let (issuer, account) = label.split_once(':').unwrap_or(("", &label));
         account.trim_start().clone_into(&mut self.account_name);
         if !issuer.is_empty() {
             issuer.clone_into(&mut self.issuer);
         }
+
         let parse_error = |parameter| {
             let text = format!("an error occurred while parsing {parameter} value in url");
             Failure::BadRequest(text)
@@ -212,10 +217,9 @@ impl CreateTotpKeyRequest {
     }
 
     fn code_settings(&self) -> Result<TotpParameters, Failure> {
-        let digits = u32::try_from(self.digits).ok();
-        let digits = digits.filter(|digits| matches!(digits, 6 | 8));
-        let digits =
-            digits.ok_or_else(|| Failure::bad_request("the digits value can only be 6 or 8"))?;
+        let Ok(digits @ (6 | 8)) = u32::try_from(self.digits) else {
+            return Err(Failure::bad_request("the digits value can only be 6 or 8"));
+        };
         let algorithm = TotpAlgorithm::from_name(&self.algorithm)
             .ok_or_else(|| Failure::bad_request("the algorithm value is not valid"))?;
         if self.period.0 == 0 {
@@ -247,7 +251,7 @@ async fn create_key(
     cx: Cx<'_>,
     mut params: CreateTotpKeyRequest,
 ) -> Result<Option<Data<CreateTotpKeyResponse>>, Failure> {
-    check_name(&params.name)?;
+    check_name_with_at(&params.name)?;
     let empty = Secret::default();
     if params.generate && params.key != empty {
         return Err(Failure::bad_request(
@@ -259,6 +263,7 @@ async fn create_key(
             "a url should not be passed if generate is true",
         ));
     }
+
     if params.url != empty {
         params.apply_url()?;
     }
@@ -276,6 +281,7 @@ async fn create_key(
             "qr_size must be at most {MAX_QR_SIZE_PIXELS}, and key_size at most {MAX_KEY_BYTES}"
         )));
     }
+
     let mut response = None;
     if params.generate {
         for (name, value) in [
@@ -288,26 +294,29 @@ async fn create_key(
                 )));
             }
         }
+
         let size = usize::try_from(params.key_size).unwrap_or_default();
-        let key = codes::encode(&random::bytes(size)?);
+        let key = totp::encode(&random::bytes(size)?);
         let url = code_settings.url(&key, &params.issuer, &params.account_name);
         params.key = Secret::from(key.to_string());
         if params.exported {
             let size = u32::try_from(params.qr_size).unwrap_or_default();
-            let barcode = codes::barcode_on_cpu_pool(&url, size).await?;
+            let barcode = totp::barcode_on_cpu_pool(&url, size).await?;
             response = Some(Data(CreateTotpKeyResponse { barcode, url }));
         }
     }
+
     if params.key == empty {
         return Err(Failure::bad_request("the key value is required"));
     }
-    let secret = codes::decode(params.key.reveal());
+    let secret = totp::decode(params.key.reveal());
     let secret =
         secret.ok_or_else(|| Failure::bad_request("invalid key value: illegal base32 data"))?;
     fips::check_hmac_key(secret.len())?;
+
     let key = TotpKey {
-        // In the canonical form: version 0.1.0 reads no other.
-        key: codes::encode(&secret).into(),
+        // Store the canonical encoding, because version 0.1.0 reads no other.
+        key: totp::encode(&secret).into(),
         issuer: params.issuer,
         account_name: params.account_name,
         manner: code_settings,
@@ -339,8 +348,9 @@ async fn generate_code(
     TotpKeyPath { name }: TotpKeyPath,
 ) -> Result<Data<TotpCodeResponse>, Failure> {
     let key = load_key(cx, &name).await?;
-    let secret = codes::decode(key.key.reveal()).ok_or_else(malformed_key_error)?;
-    let (code_settings, now) = (key.manner, cx.now());
+    let secret = totp::decode(key.key.reveal()).ok_or_else(malformed_key_error)?;
+    let code_settings = key.manner;
+    let now = cx.now();
     let step = code_settings.time_step(now);
     Ok(Data(TotpCodeResponse {
         code: Secret::from(code_settings.code(&secret, step).to_string()),
@@ -380,10 +390,12 @@ async fn validate_code(cx: Cx<'_>, params: ValidateTotpCodeRequest) -> Result<Re
             "invalid number of digits for the code",
         ));
     }
-    let secret = codes::decode(key.key.reveal()).ok_or_else(malformed_key_error)?;
+
+    let secret = totp::decode(key.key.reveal()).ok_or_else(malformed_key_error)?;
     let Some(step) = code_settings.find_matching_step(&secret, code, cx.now()) else {
         return Response::from_data(&ValidateTotpCodeResponse { valid: false });
     };
+
     let TotpUsedSteps(mut used_steps) = cx
         .store
         .get::<TotpUsedSteps>(&params.name)
@@ -394,7 +406,8 @@ async fn validate_code(cx: Cx<'_>, params: ValidateTotpCodeRequest) -> Result<Re
             "code already used; wait until the next time period",
         ));
     }
-    // What is older than that cannot come again.
+
+    // Codes of older time steps are no longer accepted, so they cannot be replayed.
     let oldest = code_settings
         .time_step(cx.now())
         .saturating_sub(code_settings.skew);

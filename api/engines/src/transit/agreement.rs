@@ -1,4 +1,4 @@
-//! A key that two sides can make, each from its own private key and the other's public one (ECDH).
+//! ECDH key agreement: two parties derive the same key, each from its own private key and the other's public key.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -26,11 +26,16 @@ pub(super) struct DeriveTransitKeyRequest {
     /// Version of the base key. 0 uses the latest version.
     base_key_version: u32,
     /// Type of the symmetric key to create.
-    #[schemars(extend("enum" = ["aes128-gcm96", "aes256-gcm96", "chacha20-poly1305", "xchacha20-poly1305"], "default" = "aes256-gcm96"))]
+    #[schemars(extend(
+        "enum" = [
+            "aes128-gcm96", "aes256-gcm96", "chacha20-poly1305", "xchacha20-poly1305"
+        ],
+        "default" = "aes256-gcm96"
+    ))]
     derived_key_type: String,
 }
 
-/// Makes a key that the owner of the other side's private key can make too (ECDH, then HKDF by SHA-256).
+/// Creates a symmetric key that the holder of the peer's private key can also derive (ECDH, then HKDF-SHA256).
 pub(super) async fn derive_key(cx: Cx<'_>, params: DeriveTransitKeyRequest) -> Result<(), Failure> {
     if !matches!(params.key_derivation_algorithm.as_str(), "" | "ecdh") {
         return Err(Failure::BadRequest(format!(
@@ -42,9 +47,16 @@ pub(super) async fn derive_key(cx: Cx<'_>, params: DeriveTransitKeyRequest) -> R
         return Err(Failure::bad_request("peer public key not provided"));
     }
     let kind = keys::parse_key_type(&params.derived_key_type)?;
-    let len = kind.secret_len().filter(|_| kind.is_symmetric());
-    let len =
-        len.ok_or_else(|| Failure::BadRequest(format!("unknown key type {}", kind.name())))?;
+    let len = match kind.secret_len() {
+        Some(len) if kind.is_symmetric() => len,
+        _ => {
+            return Err(Failure::BadRequest(format!(
+                "unknown key type {}",
+                kind.name()
+            )));
+        }
+    };
+
     let base = LoadedTransitKey::find(cx, &params.base_key_name).await?;
     let mut base = base.ok_or_else(|| Failure::bad_request("specified base key not found"))?;
     if !matches!(base.metadata.kind.family(), TransitKeyFamily::Ec(_)) {
@@ -53,6 +65,7 @@ pub(super) async fn derive_key(cx: Cx<'_>, params: DeriveTransitKeyRequest) -> R
             base.metadata.kind.name()
         )));
     }
+
     let version = match params.base_key_version {
         0 => base.metadata.latest_version(),
         version => version,
@@ -64,22 +77,26 @@ pub(super) async fn derive_key(cx: Cx<'_>, params: DeriveTransitKeyRequest) -> R
     }
     base.load_versions(cx, &params.base_key_name, vec![version])
         .await?;
+
     let peer_spki = pem::first(&params.peer_public_key).ok_or_else(|| {
-        Failure::bad_request("failed to parse supplied peer public key PEM: data does not contain any valid public keys")
+        Failure::bad_request(
+            "failed to parse supplied peer public key PEM: data does not contain any valid \
+             public keys",
+        )
     })?;
     if !base.base_material(version)?.has_secret() {
         return Err(Failure::bad_request("this key version has no private key"));
     }
+
     let base_type = base.metadata.kind.name();
-    let secret = base.run_operation(move |ring| {
-        ring.base_material(version)?
-            .derive_ecdh_key(&peer_spki, len)
-    });
+    let secret =
+        base.run_operation(move |key| key.base_material(version)?.derive_ecdh_key(&peer_spki, len));
     let secret = secret.await?.ok_or_else(|| {
         Failure::BadRequest(format!(
             "the peer's public key is not on the curve of the {base_type} base key"
         ))
     })?;
+
     let mut key = match cx.store.get::<TransitKeyMetadata>(&params.name).await? {
         None => TransitKeyMetadata {
             kind,
@@ -88,7 +105,8 @@ pub(super) async fn derive_key(cx: Cx<'_>, params: DeriveTransitKeyRequest) -> R
         Some(key) if key.kind == kind && key.imported => key,
         Some(_) => {
             return Err(Failure::bad_request(
-                "a key with this name already exists, and it is of another type or was not imported",
+                "a key with this name already exists, and it is of another type or was not \
+                 imported",
             ));
         }
     };

@@ -1,13 +1,12 @@
-//! `backup` and `restore`, in Vault's form: a key can be taken from there to here and back.
+//! `backup` and `restore`, in Vault's format, so that keys can move between Vault and Strongroom in both directions.
 //!
-//! The text is base64 of JSON with the key's settings, the versions that decrypt (`keys`), and all there are (`archived_keys`, the first of which is
-//! that of `archive_min_version`; there never was a version 0).
+//! A backup is base64-encoded JSON with the key's settings, the versions that may decrypt (`keys`), and all available versions (`archived_keys`). The first archive entry is version `archive_min_version`; the entry for version 0, which never exists, is a placeholder.
 
 use std::collections::BTreeMap;
 
 use aws_lc_rs::{
     encoding::{AsBigEndian as _, AsDer as _, EcPrivateKeyBin, PublicKeyX509Der},
-    signature::{self as s, EcdsaKeyPair, UnparsedPublicKey},
+    signature::{self, EcdsaKeyPair, UnparsedPublicKey},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use rsa::{
@@ -20,7 +19,7 @@ use rsa::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Number;
-use strongroom_identity::time::rfc3339 as time;
+use strongroom_identity::time::rfc3339;
 use strongroom_kit::{
     Cx, Data, Failure, Feature, Seconds, Secret, cpu_pool::run_each, pem, response,
     table::is_generic_name,
@@ -57,10 +56,10 @@ struct TransitBackupPolicy {
     key_size: u32,
     keys: BTreeMap<u32, TransitBackupEntry>,
     derived: bool,
-    /// 0: counter mode; 1: HKDF.
+    /// Key derivation function: 0 for counter mode, 1 for HKDF.
     kdf: u8,
     convergent_encryption: bool,
-    /// -1: each version says it.
+    /// Version of the convergent encryption scheme. -1 means that each key version has its own.
     convergent_version: i8,
     exportable: bool,
     min_decryption_version: u32,
@@ -73,7 +72,7 @@ struct TransitBackupPolicy {
     #[serde(rename = "type")]
     kind: u8,
     allow_plaintext_backup: bool,
-    /// Nanoseconds.
+    /// In nanoseconds.
     auto_rotate_period: u64,
     #[serde(rename = "Imported")]
     imported: bool,
@@ -84,12 +83,15 @@ struct TransitBackupPolicy {
     parameter_set: String,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
 fn is_zero(size: &u32) -> bool {
     *size == 0
 }
 
-/// A version. Which fields it has is decided by the key's type.
+/// One key version in a backup. The key's type determines which fields are set.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(default)]
 struct TransitBackupEntry {
@@ -112,7 +114,7 @@ impl Default for TransitBackupEntry {
         Self {
             key: None,
             hmac_key: None,
-            // What stands there for no time.
+            // Go's zero time, which Vault writes for an unset time.
             time: "0001-01-01T00:00:00Z".to_owned(),
             ec_x: None,
             ec_y: None,
@@ -143,7 +145,7 @@ struct TransitBackupRsaKey {
     primes: Vec<Number>,
 }
 
-/// Large enough for every number of a key with 4096 bits.
+/// Precision that holds every component of an RSA-4096 key.
 const MAX_RSA_BITS: u32 = 4096;
 
 fn uint_from_json(number: &Number, bits: u32) -> Option<BoxedUint> {
@@ -156,20 +158,23 @@ fn uint_to_json(number: &BoxedUint) -> Result<Number, Failure> {
     serde_json::from_str(&digits).map_err(crypto_failure)
 }
 
-/// One of the numbers of a curve, in as many bytes as it always has.
+/// Converts an elliptic-curve coordinate or scalar to exactly `len` big-endian bytes. Returns `None` if it does not fit.
 fn coordinate_bytes(number: &Number, len: usize) -> Option<ZeroizingBytes> {
     let number = uint_from_json(number, 640)?;
     let bytes = Zeroizing::new(number.to_be_bytes());
     let (leading, significant) = bytes.split_at_checked(bytes.len().checked_sub(len)?)?;
     let fits = leading.iter().all(|byte| *byte == 0);
-    fits.then(|| Zeroizing::new(significant.to_vec()))
+    if !fits {
+        return None;
+    }
+    Some(Zeroizing::new(significant.to_vec()))
 }
 
 fn bytes_to_json_number(bytes: &[u8]) -> Result<Number, Failure> {
     uint_to_json(&BoxedUint::from_be_slice_vartime(bytes))
 }
 
-/// Bytes of a coordinate.
+/// Returns the length of a coordinate on `curve`, in bytes.
 fn coordinate_len(curve: &TransitCurve) -> usize {
     match curve.hash_name {
         "sha2-256" => 32,
@@ -179,27 +184,32 @@ fn coordinate_len(curve: &TransitCurve) -> usize {
 }
 
 impl TransitBackupEntry {
-    /// What is stored of a version; `None`: it is no key of this type.
+    /// Converts the entry to a stored version. Returns `None` if it is not a valid key of type `kind`.
     fn to_version(&self, kind: TransitKeyType, is_derived: bool) -> Option<TransitVersionRecord> {
         let raw = self.key.as_ref().map(|key| decode_base64(key.reveal()));
         let raw = raw.transpose().ok()?.unwrap_or_default();
+
         let (key, public) = match kind.family() {
-            TransitKeyFamily::Aead(_) | TransitKeyFamily::XChaCha => {
-                (raw.len() == kind.secret_len()?).then_some((raw, Vec::new()))?
+            TransitKeyFamily::Aead(_) | TransitKeyFamily::XChaCha
+                if kind.secret_len() == Some(raw.len()) =>
+            {
+                (raw, Vec::new())
             }
-            TransitKeyFamily::Hmac => HMAC_KEY_SIZES
-                .contains(&raw.len())
-                .then_some((raw, Vec::new()))?,
+            TransitKeyFamily::Hmac if HMAC_KEY_SIZES.contains(&raw.len()) => (raw, Vec::new()),
+            TransitKeyFamily::Aead(_) | TransitKeyFamily::XChaCha | TransitKeyFamily::Hmac => {
+                return None;
+            }
             TransitKeyFamily::Ed25519 | TransitKeyFamily::MlDsa(_) => match raw.get(..32) {
-                // The public key, which may follow, is made again.
+                // Keep only the seed: the public key that may follow it is derived again.
                 Some(seed) => (Zeroizing::new(seed.to_vec()), Vec::new()),
                 None if is_derived => return None,
                 None => (ZeroizingBytes::default(), self.public_key_der(kind)?),
             },
             TransitKeyFamily::MlKem(_) if raw.is_empty() => (raw, self.public_key_der(kind)?),
-            TransitKeyFamily::MlKem(ml_kem) => ml_kem
-                .is_valid_private_key(&raw)
-                .then_some((raw, Vec::new()))?,
+            TransitKeyFamily::MlKem(ml_kem) if ml_kem.is_valid_private_key(&raw) => {
+                (raw, Vec::new())
+            }
+            TransitKeyFamily::MlKem(_) => return None,
             TransitKeyFamily::Ec(curve) => match &self.ec_d {
                 Some(secret) => {
                     let len = coordinate_len(curve);
@@ -208,7 +218,7 @@ impl TransitBackupEntry {
                     let y = coordinate_bytes(self.ec_y.as_ref()?, len)?;
                     let point = [&[4], x.as_slice(), &y].concat();
                     let pair = EcdsaKeyPair::from_private_key_and_public_key(
-                        curve.asn1.0,
+                        curve.asn1.signing,
                         &secret,
                         &point,
                     );
@@ -237,10 +247,11 @@ impl TransitBackupEntry {
                 (None, None) => return None,
             },
         };
+
         let hmac_key = self.hmac_key.clone().unwrap_or_default();
-        decode_base64(hmac_key.reveal())
-            .ok()
-            .filter(|key| !key.is_empty())?;
+        if decode_base64(hmac_key.reveal()).ok()?.is_empty() {
+            return None;
+        }
         Some(TransitVersionRecord {
             key: encode_base64(&key),
             hmac_key,
@@ -249,19 +260,19 @@ impl TransitBackupEntry {
         })
     }
 
-    /// The public key that stands there alone: PEM or base64.
+    /// Parses the public key, in PEM or base64, of a version that has no private key.
     fn public_key_der(&self, kind: TransitKeyType) -> Option<Vec<u8>> {
         let raw = match pem::first(&self.public_key) {
             Some(der) => der,
             None => decode_base64(&self.public_key).ok()?,
         };
         let der: Option<PublicKeyX509Der<'_>> = match kind.family() {
-            TransitKeyFamily::Ed25519 => UnparsedPublicKey::new(&s::ED25519, raw)
+            TransitKeyFamily::Ed25519 => UnparsedPublicKey::new(&signature::ED25519, raw)
                 .parse()
                 .ok()?
                 .as_der()
                 .ok(),
-            TransitKeyFamily::Ec(curve) => UnparsedPublicKey::new(curve.asn1.1, raw)
+            TransitKeyFamily::Ec(curve) => UnparsedPublicKey::new(curve.asn1.verification, raw)
                 .parse()
                 .ok()?
                 .as_der()
@@ -272,7 +283,11 @@ impl TransitBackupEntry {
                 .as_der()
                 .ok(),
             TransitKeyFamily::MlKem(ml_kem) => {
-                return ml_kem.is_valid_public_key(&raw).then(|| raw.to_vec());
+                return if ml_kem.is_valid_public_key(&raw) {
+                    Some(raw.to_vec())
+                } else {
+                    None
+                };
             }
             TransitKeyFamily::Aead(_)
             | TransitKeyFamily::XChaCha
@@ -300,7 +315,7 @@ impl TransitBackupEntry {
         let material = loaded_key.base_material(number)?;
         let mut entry = Self {
             hmac_key: Some(encode_base64(loaded_key.hmac_key(number)?)),
-            time: time(created_ms),
+            time: rfc3339(created_ms),
             creation_time: created_ms / 1000,
             convergent_version: if loaded_key.metadata.convergent { 3 } else { 0 },
             public_key: material.public_key()?.unwrap_or_default(),
@@ -328,22 +343,22 @@ impl TransitBackupEntry {
                 }
             }
             TransitKeyFamily::Ec(curve) => {
-                let public = UnparsedPublicKey::new(curve.asn1.1, material.public_der()?);
+                let public =
+                    UnparsedPublicKey::new(curve.asn1.verification, material.public_der()?);
                 let public = public.parse().map_err(crypto_failure)?;
                 let point: PublicKeyX509Der<'_> = public.as_der().map_err(crypto_failure)?;
-                // The point stands last, as two numbers of the same length.
+                // The DER ends with the point's two coordinates, which have the same length.
                 let offset = point.as_ref().len().checked_sub(2 * coordinate_len(curve));
                 let point = offset.and_then(|offset| point.as_ref().get(offset..));
                 let (x, y) = point
                     .ok_or(())
                     .map_err(crypto_failure)?
                     .split_at(coordinate_len(curve));
-                (self.ec_x, self.ec_y) = (
-                    Some(bytes_to_json_number(x)?),
-                    Some(bytes_to_json_number(y)?),
-                );
+                self.ec_x = Some(bytes_to_json_number(x)?);
+                self.ec_y = Some(bytes_to_json_number(y)?);
+
                 if material.has_secret() {
-                    let pair = EcdsaKeyPair::from_pkcs8(curve.asn1.0, material.key)
+                    let pair = EcdsaKeyPair::from_pkcs8(curve.asn1.signing, material.key)
                         .map_err(crypto_failure)?;
                     let secret: EcPrivateKeyBin<'_> =
                         pair.private_key().as_be_bytes().map_err(crypto_failure)?;
@@ -382,10 +397,8 @@ impl TransitBackupRsaKey {
             .iter()
             .map(|prime| uint_from_json(prime, MAX_RSA_BITS / 2))
             .collect();
-        let (n, e) = (
-            uint_from_json(&self.n, MAX_RSA_BITS)?,
-            uint_from_json(&self.e, 64)?,
-        );
+        let n = uint_from_json(&self.n, MAX_RSA_BITS)?;
+        let e = uint_from_json(&self.e, 64)?;
         PrivateKey::from_components(n, e, uint_from_json(&self.d, MAX_RSA_BITS)?, primes?).ok()
     }
 }
@@ -397,7 +410,6 @@ pub(super) struct TransitBackupResponse {
     backup: Secret,
 }
 
-/// Makes one.
 pub(super) async fn backup_key(
     cx: Cx<'_>,
     TransitKeyPath { name }: TransitKeyPath,
@@ -410,11 +422,12 @@ pub(super) async fn backup_key(
         ));
     }
     if !key.allow_plaintext_backup {
-        // 500, here and for a key that `restore` finds: clients such as hvac expect that.
+        // Status 500, here and when `restore` finds an existing key, because clients such as hvac expect it.
         return Err(Failure::Refused(
             "plaintext backup is disallowed on the policy".to_owned(),
         ));
     }
+
     let mut loaded_key = LoadedTransitKey::from(key);
     let versions: Vec<_> = loaded_key.metadata.made.keys().copied().collect();
     loaded_key
@@ -430,6 +443,8 @@ pub(super) async fn backup_key(
         TransitBackupEntry::from_version(loaded_key, number, created_ms)
     });
     let entries = entries.await?;
+
+    // The archive has no gaps, so it starts with a placeholder for version 0 until the key is trimmed.
     let mut archive = Vec::new();
     if loaded_key.metadata.min_available_version == 0 {
         archive.push(TransitBackupEntry::default());
@@ -441,12 +456,13 @@ pub(super) async fn backup_key(
         }
         archive.push(entry);
     }
+
     let key = loaded_key.metadata;
     let latest = key.latest_version();
     let document = response::to_json_bytes(&TransitBackupDocument {
         policy: TransitBackupPolicy {
             name,
-            // The size is what tells an HMAC key from an XChaCha20 key: see `TransitKeyType::numbered`.
+            // Only the size distinguishes an HMAC key from an XChaCha20 key: see `TransitKeyType::from_backup_type_number`.
             key_size: if key.kind == TransitKeyType::Hmac {
                 key.key_size.max(32)
             } else {
@@ -492,7 +508,6 @@ pub(super) struct RestoreTransitKeyRequest {
     force: bool,
 }
 
-/// Brings one back.
 pub(super) async fn restore_key(
     cx: Cx<'_>,
     params: RestoreTransitKeyRequest,
@@ -512,10 +527,12 @@ pub(super) async fn restore_key(
     if !is_generic_name(&name) {
         return Err(invalid_backup_error());
     }
+
     let (mut key, versions) = Box::pin(document.into_key_and_versions()).await?;
     key.check_fips_approved()?;
-    // Below that level it is the same key under its other type name.
+    // Below that feature level, the same key is stored under its `mldsa-*` type name.
     key.has_parameter_set &= cx.store.feature_level() >= Feature::VaultSettings.level();
+
     if let Some(mut existing) = cx.store.get::<TransitKeyMetadata>(&name).await? {
         if !params.force {
             return Err(Failure::Refused(format!("key {name:?} already exists")));
@@ -528,7 +545,7 @@ pub(super) async fn restore_key(
     key.store_with_versions(cx.store, &name, versions)
 }
 
-/// The key in a backup without its base64, and its versions.
+/// Parses the JSON of a backup, after base64 decoding, into a key and its versions.
 pub(super) async fn parse_backup(
     json: &[u8],
 ) -> Result<(TransitKeyMetadata, BTreeMap<u32, TransitVersionRecord>), Failure> {
@@ -542,7 +559,7 @@ fn invalid_backup_error() -> Failure {
 }
 
 impl TransitBackupDocument {
-    /// Somebody may have changed it: what is taken must be a key that works.
+    /// Converts the backup to a key and its versions. A backup may have been edited, so this accepts only a consistent, usable key.
     async fn into_key_and_versions(
         self,
     ) -> Result<(TransitKeyMetadata, BTreeMap<u32, TransitVersionRecord>), Failure> {
@@ -551,7 +568,7 @@ impl TransitBackupDocument {
             archived_keys,
         } = self;
         let kind = TransitKeyType::from_backup_type_number(policy.kind, policy.key_size > 0);
-        // Vault Enterprise has one number for all parameter sets, which is that of `mldsa-87` here.
+        // Vault Enterprise uses one type number for all ML-DSA parameter sets, which here is that of `mldsa-87`.
         let kind = kind.filter(|kind| {
             policy.parameter_set.is_empty()
                 || kind
@@ -560,6 +577,7 @@ impl TransitBackupDocument {
         });
         let kind = kind
             .ok_or_else(|| Failure::bad_request("the backup contains an unsupported key type"))?;
+
         let mut entries = policy.keys;
         let first_archived = policy.archive_min_version;
         for (number, entry) in (first_archived..).zip(archived_keys.keys) {
@@ -575,6 +593,7 @@ impl TransitBackupDocument {
                 "convergent encryption versions 1 and 2 of older Vault releases are not supported",
             ));
         }
+
         let mut key = TransitKeyMetadata {
             kind,
             key_size: policy.key_size,
@@ -599,6 +618,7 @@ impl TransitBackupDocument {
             managed: BTreeMap::new(),
             has_parameter_set: kind.parameter_set() == Some(&policy.parameter_set),
         };
+
         let mut versions = BTreeMap::new();
         let is_derived = key.derived;
         let decoded = run_each(
@@ -619,6 +639,7 @@ impl TransitBackupDocument {
             );
             versions.insert(number, version);
         }
+
         let latest = key.latest_version();
         let min_versions = [key.min_decryption_version, key.min_encryption_version];
         let is_consistent = latest > 0

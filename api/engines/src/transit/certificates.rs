@@ -1,4 +1,4 @@
-//! Certificates for keys that stay here: a request to have one signed, and the certificates that come back.
+//! Certificates for transit keys: generates CSRs, and stores the certificate chains that a CA issues for them.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use super::{
     signature_options::{PssSaltLength, TransitSignatureOptions},
 };
 
-/// One DER value: what it is, and what it is made of. Nothing here is longer than 65,535 bytes.
+/// Encodes a DER value whose content is the concatenation of `parts`. The content is limited to 65,535 bytes.
 fn encode_der(tag: u8, parts: &[&[u8]]) -> Result<Vec<u8>, Failure> {
     let content = parts.concat();
     let len = u16::try_from(content.len()).map_err(crypto_failure)?;
@@ -35,7 +35,7 @@ const CSR_VERSION: &[u8] = &[0x02, 0x01, 0x00];
 const EMPTY_SUBJECT: &[u8] = &[SEQUENCE, 0];
 const EMPTY_ATTRIBUTES: &[u8] = &[0xa0, 0];
 
-/// What a certificate calls the way in which a type of key signs, and the hash for it.
+/// Returns the X.509 `AlgorithmIdentifier` of a key type's signatures, and the name of the hash to sign with.
 fn signature_algorithm(kind: TransitKeyType) -> Result<(Vec<u8>, &'static str), Failure> {
     let ecdsa = |last_arc| vec![6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, last_arc];
     let nist = |last_arc| vec![6, 9, 0x60, 0x86, 0x48, 1, 0x65, 3, 4, 3, last_arc];
@@ -47,7 +47,7 @@ fn signature_algorithm(kind: TransitKeyType) -> Result<(Vec<u8>, &'static str), 
         TransitKeyType::MlDsa44 => (nist(17), "none"),
         TransitKeyType::MlDsa65 => (nist(18), "none"),
         TransitKeyType::MlDsa87 => (nist(19), "none"),
-        // With parameters that say nothing (RFC 4055).
+        // The parameters must be NULL (RFC 4055).
         TransitKeyType::Rsa2048 | TransitKeyType::Rsa3072 | TransitKeyType::Rsa4096 => (
             vec![6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 11, 5, 0],
             "sha2-256",
@@ -66,22 +66,24 @@ fn signature_algorithm(kind: TransitKeyType) -> Result<(Vec<u8>, &'static str), 
     Ok((encode_der(SEQUENCE, &[&identifier])?, hash))
 }
 
-/// Subject and attributes of a request, as they stand there.
+/// Returns the raw DER of the subject and the attributes of a template CSR. Both are empty without a template.
 fn subject_and_attributes(template_pem: &str) -> Result<(Vec<u8>, Vec<u8>), Failure> {
     if template_pem.is_empty() {
         return Ok((EMPTY_SUBJECT.to_vec(), EMPTY_ATTRIBUTES.to_vec()));
     }
+
     let template =
         pem::first(template_pem).ok_or_else(|| Failure::bad_request("could not decode PEM CSR"))?;
     let malformed = || Failure::bad_request("the CSR is malformed");
     let (_, csr) = X509CertificationRequest::from_der(&template).map_err(|_| malformed())?;
     let info = &csr.certification_request_info;
     let subject = info.subject.as_raw();
-    // The parser cuts trailing bytes off both, and leaves their lengths as they were.
+    // The parser drops trailing bytes from both values without adjusting their encoded lengths.
     if !lengths_fit(subject) || !lengths_fit(info.subject_pki.raw) {
         return Err(malformed());
     }
-    // Attributes stand last.
+
+    // The attributes are the last field, after the version, the subject and the public key.
     let header_len = match info.raw.get(1) {
         Some(len @ 0x80..) => 2 + usize::from(len & 0x7f),
         _ => 2,
@@ -113,7 +115,7 @@ fn build_csr(key: &TransitKeyMaterial<'_>, template: &str) -> Result<Vec<u8>, Fa
     encode_der(SEQUENCE, &[&info, &algorithm, &signature])
 }
 
-/// A key that can have certificates.
+/// Loads a key that can have certificates: a signing key without derivation.
 async fn load_signing_key(cx: Cx<'_>, name: &str) -> Result<LoadedTransitKey, Failure> {
     let loaded_key = LoadedTransitKey::find(cx, name).await?;
     let loaded_key = loaded_key
@@ -156,7 +158,6 @@ pub(super) struct TransitCsrResponse {
     csr: String,
 }
 
-/// Makes and signs one.
 pub(super) async fn generate_csr(
     cx: Cx<'_>,
     params: GenerateTransitCsrRequest,
@@ -171,6 +172,7 @@ pub(super) async fn generate_csr(
             "could not create the csr: no such key version",
         ));
     }
+
     loaded_key
         .load_versions(cx, &params.name, vec![version])
         .await?;
@@ -209,13 +211,14 @@ pub(super) struct SetTransitCertificateResponse {
     certificate_chain: String,
 }
 
-/// Checks that the first is one of this key, and gives each as it is stored.
+/// Checks that the chain begins with a leaf certificate for `key`, and returns each certificate in normalized PEM.
 fn validate_chain(text: &str, key: &TransitKeyMaterial<'_>) -> Result<Vec<String>, Failure> {
     let rejection = |reason: &str| {
         Failure::BadRequest(format!("failed to persist certificate chain: {reason}"))
     };
     let mut certificates = Vec::new();
     let invalid = || Failure::bad_request("could not decode a PEM block in the certificate chain");
+
     for block in pem::blocks(text).map_err(|_| invalid())? {
         if block.label != "CERTIFICATE" {
             return Err(invalid());
@@ -235,6 +238,7 @@ fn validate_chain(text: &str, key: &TransitKeyMaterial<'_>) -> Result<Vec<String
         let text = pem::encode("CERTIFICATE", &block.der);
         certificates.push(text.trim_end().to_owned());
     }
+
     if certificates.is_empty() {
         return Err(Failure::bad_request(if text.is_empty() {
             "certificate_chain has no valid certificate in PEM format"
@@ -245,7 +249,7 @@ fn validate_chain(text: &str, key: &TransitKeyMaterial<'_>) -> Result<Vec<String
     Ok(certificates)
 }
 
-/// Keeps them.
+/// Stores the certificate chain of a key version.
 pub(super) async fn set_certificate(
     cx: Cx<'_>,
     params: SetTransitCertificateRequest,
@@ -262,6 +266,7 @@ pub(super) async fn set_certificate(
     loaded_key
         .load_versions(cx, &params.name, vec![version_number])
         .await?;
+
     let certificates = validate_chain(
         &params.certificate_chain,
         &loaded_key.base_material(version_number)?,

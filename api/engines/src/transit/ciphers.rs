@@ -1,4 +1,4 @@
-//! `encrypt`, `decrypt`, `rewrap` and `datakey`.
+//! The endpoints `encrypt`, `decrypt`, `rewrap` and `datakey`.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
@@ -18,8 +18,10 @@ use super::{
 const KEY_NOT_FOUND_MESSAGE: &str = "encryption key not found";
 const BATCH_PADDING_WARNING: &str =
     "a padding scheme outside batch_input is ignored: set it in each item";
-const WRONG_PADDING_FIELD_WARNING: &str = "a padding scheme is ignored: decrypt takes padding_scheme, and rewrap takes decrypt_padding_scheme";
-const PADDING_FEATURE_LEVEL_WARNING: &str = "the ciphertext has OAEP padding: pkcs1v15 needs feature level 2; upgrade every node, then run `strongroom operator upgrade finalize`";
+const WRONG_PADDING_FIELD_WARNING: &str = "a padding scheme is ignored: decrypt takes \
+    padding_scheme, and rewrap takes decrypt_padding_scheme";
+const PADDING_FEATURE_LEVEL_WARNING: &str = "the ciphertext has OAEP padding: pkcs1v15 needs \
+    feature level 2; upgrade every node, then run `strongroom operator upgrade finalize`";
 
 /// A batch item to encrypt.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -69,7 +71,12 @@ pub(super) struct TransitEncryptRequest {
     partial_failure_response_code: Option<u16>,
     /// Type of the key to create if it does not exist.
     #[serde(rename = "type")]
-    #[schemars(extend("enum" = ["aes128-gcm96", "aes256-gcm96", "chacha20-poly1305", "xchacha20-poly1305"], "default" = "aes256-gcm96"))]
+    #[schemars(extend(
+        "enum" = [
+            "aes128-gcm96", "aes256-gcm96", "chacha20-poly1305", "xchacha20-poly1305"
+        ],
+        "default" = "aes256-gcm96"
+    ))]
     kind: String,
     /// Enables convergent encryption if the key is created by this request: the same plaintext and context then produce the same
     /// ciphertext. Requires `context`.
@@ -99,7 +106,7 @@ impl TransitEncryptResponse {
 
 impl TransitItemResponse for TransitEncryptResponse {}
 
-/// How one item is encrypted; `context` and `data` are in base64.
+/// The options for encrypting one item. `context` and `associated_data` are in base64.
 struct TransitEncryptOptions<'a> {
     context: &'a str,
     associated_data: &'a str,
@@ -109,7 +116,7 @@ struct TransitEncryptOptions<'a> {
 }
 
 impl TransitEncryptOptions<'_> {
-    /// Checks them, and returns the key version to use.
+    /// Validates the options, and returns the key version to use.
     fn resolve_key_version(&self, key: &TransitKeyMetadata) -> Result<u32, Failure> {
         if !self.nonce.is_empty() {
             return Err(Failure::bad_request(
@@ -144,7 +151,7 @@ impl TransitEncryptItem {
     }
 }
 
-/// Keeps to OAEP while the cluster may have nodes of version 0.1.0, which decrypt nothing else. Returns the warning if that changes a padding.
+/// Forces OAEP while the cluster may have nodes of version 0.1.0, which decrypt no other padding. Returns a warning if that changed any padding.
 fn force_oaep_if_required<'p>(
     cx: Cx<'_>,
     key: &TransitKeyMetadata,
@@ -156,16 +163,23 @@ fn force_oaep_if_required<'p>(
     let changed = paddings
         .map(std::mem::take)
         .filter(|requested| *requested != RsaEncryptionPadding::Oaep);
-    (changed.count() > 0).then_some(PADDING_FEATURE_LEVEL_WARNING)
+    if changed.count() > 0 {
+        Some(PADDING_FEATURE_LEVEL_WARNING)
+    } else {
+        None
+    }
 }
 
-/// As in Vault, the items of a batch do not inherit a padding.
+/// Returns a warning if a batch request selects PKCS #1 v1.5 at the top level. As in Vault, batch items do not inherit the padding.
 fn batch_padding_warning(
     is_batch: bool,
     paddings: &[RsaEncryptionPadding],
 ) -> Option<&'static str> {
-    (is_batch && paddings.contains(&RsaEncryptionPadding::Pkcs1v15))
-        .then_some(BATCH_PADDING_WARNING)
+    if is_batch && paddings.contains(&RsaEncryptionPadding::Pkcs1v15) {
+        Some(BATCH_PADDING_WARNING)
+    } else {
+        None
+    }
 }
 
 fn with_warnings<const N: usize>(response: Response, warnings: [Option<&str>; N]) -> Response {
@@ -181,10 +195,8 @@ fn encrypt_in_software(
     options: &TransitEncryptOptions<'_>,
 ) -> Result<TransitEncryptResponse, Failure> {
     loaded_key.metadata.check_not_managed()?;
-    let (context, associated_data) = (
-        decode_base64(options.context)?,
-        decode_base64(options.associated_data)?,
-    );
+    let context = decode_base64(options.context)?;
+    let associated_data = decode_base64(options.associated_data)?;
     let key_version = options.resolve_key_version(&loaded_key.metadata)?;
     let material = TransitKeyMaterial {
         padding: options.padding,
@@ -210,7 +222,7 @@ async fn encrypt_in_hsm(
     Ok(TransitEncryptResponse::new(key_version, &ciphertext_bytes))
 }
 
-/// The versions that requests for new ciphertexts name; wrong ones are refused where they are used.
+/// Resolves the key versions that items request for encryption. Invalid ones are skipped here, and rejected when their item is processed.
 fn requested_versions(key: &TransitKeyMetadata, requested: impl Iterator<Item = i64>) -> Vec<u32> {
     let versions = requested.filter_map(|requested| key.resolve_version(requested, "").ok());
     versions.collect()
@@ -226,7 +238,7 @@ fn check_supports_encryption(key: &TransitKeyMetadata) -> Result<(), Failure> {
     )))
 }
 
-/// Encrypts.
+/// Encrypts one item or a batch. Creates a missing key unless the mount has `disable_upsert`.
 pub(super) async fn encrypt(
     cx: Cx<'_>,
     params: TransitEncryptRequest,
@@ -242,6 +254,7 @@ pub(super) async fn encrypt(
     let mut items = TransitItems::new(params.batch_input, single_item, |item| {
         std::mem::take(&mut item.reference)
     })?;
+
     if let Some(index) = items.iter().position(|item| item.plaintext.is_none()) {
         return Err(if items.is_batch {
             Failure::BadRequest(format!(
@@ -257,6 +270,7 @@ pub(super) async fn encrypt(
             "either every item of batch_input has a context, or none",
         ));
     }
+
     let mut loaded_key = match LoadedTransitKey::find_and_auto_rotate(cx, &params.name).await? {
         Some(loaded_key) => loaded_key,
         None => {
@@ -285,12 +299,14 @@ pub(super) async fn encrypt(
             LoadedTransitKey::from(key)
         }
     };
+
     check_supports_encryption(&loaded_key.metadata)?;
     let versions = requested_versions(
         &loaded_key.metadata,
         items.iter().map(|item| item.key_version),
     );
     loaded_key.load_versions(cx, &params.name, versions).await?;
+
     let partial_failure_status = params.partial_failure_response_code.or(Some(BAD_REQUEST));
     let padding_warning = batch_padding_warning(items.is_batch, &[params.padding_scheme]);
     let oaep_warning = force_oaep_if_required(
@@ -298,6 +314,7 @@ pub(super) async fn encrypt(
         &loaded_key.metadata,
         items.iter_mut().map(|item| &mut item.padding_scheme),
     );
+
     let response = if loaded_key.metadata.encrypts_in_hsm() {
         let key = &loaded_key.metadata;
         let process_item = |item: TransitEncryptItem| async move {
@@ -373,13 +390,20 @@ pub(super) struct TransitDecryptRequest {
     partial_failure_response_code: Option<u16>,
 }
 
+/// The endpoint that received a [`TransitDecryptRequest`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TransitDecryptEndpoint {
+    Decrypt,
+    Rewrap,
+}
+
 impl TransitDecryptRequest {
-    /// The items, each with the padding of its ciphertext in `padding_scheme`, and a warning if a padding is ignored.
+    /// Returns the items, each with the padding of its ciphertext in `padding_scheme`, and a warning if a padding is ignored.
     ///
     /// Only the endpoint's own field selects PKCS #1 v1.5, so that a policy can deny it by that name, as in Vault.
     fn take_items(
         &mut self,
-        is_rewrap: bool,
+        endpoint: TransitDecryptEndpoint,
     ) -> Result<(TransitItems<TransitDecryptItem>, Option<&'static str>), Failure> {
         let single_item = TransitDecryptItem {
             ciphertext: self.ciphertext.take(),
@@ -397,6 +421,7 @@ impl TransitDecryptRequest {
         let mut items = TransitItems::new(self.batch_input.take(), single_item, |item| {
             std::mem::take(&mut item.reference)
         })?;
+
         let paddings = [
             self.padding_scheme,
             self.decrypt_padding_scheme,
@@ -404,7 +429,7 @@ impl TransitDecryptRequest {
         ];
         let mut warning = batch_padding_warning(items.is_batch, &paddings);
         for item in items.iter_mut() {
-            if is_rewrap {
+            if endpoint == TransitDecryptEndpoint::Rewrap {
                 std::mem::swap(&mut item.padding_scheme, &mut item.decrypt_padding_scheme);
             }
             if item.padding_scheme == RsaEncryptionPadding::Oaep
@@ -430,7 +455,7 @@ impl TransitDecryptItem {
         text.ok_or_else(|| Failure::bad_request("missing ciphertext to decrypt"))
     }
 
-    /// How `rewrap` encrypts it again.
+    /// Returns the options with which `rewrap` re-encrypts the item.
     fn encrypt_options(&self) -> TransitEncryptOptions<'_> {
         TransitEncryptOptions {
             context: &self.context,
@@ -451,7 +476,7 @@ struct TransitDecryptResponse {
 
 impl TransitItemResponse for TransitDecryptResponse {}
 
-/// The versions that made these.
+/// Returns the key versions named in the items' ciphertexts, skipping invalid ones.
 fn ciphertext_versions(
     key: &TransitKeyMetadata,
     items: &TransitItems<TransitDecryptItem>,
@@ -461,7 +486,7 @@ fn ciphertext_versions(
     parsed.map(|(version, _)| version).collect()
 }
 
-/// The version that has made a ciphertext, and its bytes.
+/// Returns the key version and the decoded bytes of an item's ciphertext.
 fn parse_ciphertext(
     key: &TransitKeyMetadata,
     item: &TransitDecryptItem,
@@ -491,10 +516,8 @@ fn decrypt_in_software(
     item: &TransitDecryptItem,
 ) -> Result<ZeroizingBytes, Failure> {
     let (version, body) = parse_ciphertext(&loaded_key.metadata, item)?;
-    let (context, associated_data) = (
-        decode_base64(&item.context)?,
-        decode_base64(&item.associated_data)?,
-    );
+    let context = decode_base64(&item.context)?;
+    let associated_data = decode_base64(&item.associated_data)?;
     let material = TransitKeyMaterial {
         padding: item.padding_scheme,
         ..loaded_key.material_for_context(version, &context)?
@@ -502,17 +525,17 @@ fn decrypt_in_software(
     material.decrypt(&body, &associated_data)
 }
 
-/// Decrypts.
 pub(super) async fn decrypt(
     cx: Cx<'_>,
     mut params: TransitDecryptRequest,
 ) -> Result<Response, Failure> {
-    let (items, padding_warning) = params.take_items(false)?;
+    let (items, padding_warning) = params.take_items(TransitDecryptEndpoint::Decrypt)?;
     let loaded_key = LoadedTransitKey::find(cx, &params.name).await?;
     let mut loaded_key = loaded_key.ok_or_else(|| Failure::bad_request(KEY_NOT_FOUND_MESSAGE))?;
     check_supports_encryption(&loaded_key.metadata)?;
     let versions = ciphertext_versions(&loaded_key.metadata, &items);
     loaded_key.load_versions(cx, &params.name, versions).await?;
+
     let partial_failure_status = params.partial_failure_response_code.or(Some(BAD_REQUEST));
     let response = if loaded_key.metadata.encrypts_in_hsm() {
         let key = &loaded_key.metadata;
@@ -533,21 +556,23 @@ pub(super) async fn decrypt(
     Ok(with_warnings(response, [padding_warning]))
 }
 
-/// Encrypts anew.
+/// Decrypts and re-encrypts ciphertexts without returning the plaintext.
 pub(super) async fn rewrap(
     cx: Cx<'_>,
     mut params: TransitDecryptRequest,
 ) -> Result<Response, Failure> {
-    let (mut items, padding_warning) = params.take_items(true)?;
+    let (mut items, padding_warning) = params.take_items(TransitDecryptEndpoint::Rewrap)?;
     let loaded_key = LoadedTransitKey::find_and_auto_rotate(cx, &params.name).await?;
     let mut loaded_key = loaded_key.ok_or_else(|| Failure::bad_request(KEY_NOT_FOUND_MESSAGE))?;
     check_supports_encryption(&loaded_key.metadata)?;
+
     let mut versions = ciphertext_versions(&loaded_key.metadata, &items);
     versions.extend(requested_versions(
         &loaded_key.metadata,
         items.iter().map(|item| item.key_version),
     ));
     loaded_key.load_versions(cx, &params.name, versions).await?;
+
     let paddings = items
         .iter_mut()
         .map(|item| &mut item.encrypt_padding_scheme);
@@ -605,7 +630,6 @@ struct TransitDataKeyResponse {
     plaintext: Option<Secret>,
 }
 
-/// Makes one.
 pub(super) async fn generate_data_key(
     cx: Cx<'_>,
     params: GenerateDataKeyRequest,
@@ -625,11 +649,13 @@ pub(super) async fn generate_data_key(
         512 => 64,
         _ => return Err(Failure::bad_request("invalid bit length")),
     };
+
     let loaded_key = LoadedTransitKey::find_and_auto_rotate(cx, &params.name).await?;
     let mut loaded_key = loaded_key.ok_or_else(|| Failure::bad_request(KEY_NOT_FOUND_MESSAGE))?;
     check_supports_encryption(&loaded_key.metadata)?;
     let versions = requested_versions(&loaded_key.metadata, [params.key_version].into_iter());
     loaded_key.load_versions(cx, &params.name, versions).await?;
+
     let mut item = TransitEncryptItem {
         context: params.context,
         associated_data: params.associated_data,
@@ -642,8 +668,13 @@ pub(super) async fn generate_data_key(
         &loaded_key.metadata,
         std::iter::once(&mut item.padding_scheme),
     );
+
     let key = random::bytes(len)?;
-    let plaintext = returns_plaintext.then(|| encode_base64(&key));
+    let plaintext = if returns_plaintext {
+        Some(encode_base64(&key))
+    } else {
+        None
+    };
     let encrypted = if loaded_key.metadata.encrypts_in_hsm() {
         encrypt_in_hsm(cx, &loaded_key.metadata, &key, &item.encrypt_options()).await?
     } else {
@@ -653,6 +684,7 @@ pub(super) async fn generate_data_key(
             })
             .await?
     };
+
     let response = Response::from_data(&TransitDataKeyResponse {
         encrypted,
         plaintext,

@@ -3,7 +3,7 @@
 use strongroom_kit::Failure;
 use zeroize::Zeroizing;
 
-/// Bytes that are wiped.
+/// Secret bytes that are zeroized on drop.
 pub(super) type ZeroizingBytes = Zeroizing<Vec<u8>>;
 
 pub(super) fn crypto_failure<E>(_: E) -> Failure {

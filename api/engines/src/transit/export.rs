@@ -14,8 +14,12 @@ use super::named_key::{LoadedTransitKey, TransitKeyMetadata, encode_base64};
 pub(super) struct ExportTransitKeyRequest {
     /// What to export. `public-key` and `certificate-chain` do not require an exportable key.
     #[serde(rename = "type")]
-    #[schemars(extend("enum" = ["encryption-key", "signing-key", "hmac-key", "public-key", "certificate-chain"]))]
-    what: String,
+    #[schemars(extend(
+        "enum" = [
+            "encryption-key", "signing-key", "hmac-key", "public-key", "certificate-chain"
+        ]
+    ))]
+    export_type: String,
     /// Name of the key.
     name: String,
     /// Key version to export, or `latest`. Empty exports all versions from `min_decryption_version` on.
@@ -34,32 +38,34 @@ pub(super) struct ExportTransitKeyResponse {
     keys: BTreeMap<u32, Secret>,
 }
 
-/// Shows them.
 pub(super) async fn export_key(
     cx: Cx<'_>,
     params: ExportTransitKeyRequest,
 ) -> Result<Data<ExportTransitKeyResponse>, Failure> {
     let is_valid_type = matches!(
-        params.what.as_str(),
+        params.export_type.as_str(),
         "encryption-key" | "signing-key" | "hmac-key" | "public-key" | "certificate-chain"
     );
     if !is_valid_type {
         return Err(Failure::BadRequest(format!(
             "invalid export type: {}",
-            params.what
+            params.export_type
         )));
     }
+
     let key = cx
         .store
         .get_or_not_found::<TransitKeyMetadata>(&params.name)
         .await?;
-    let (kind, is_public) = (key.kind, params.what == "public-key");
-    if !key.exportable && !is_public && params.what != "certificate-chain" {
+
+    let kind = key.kind;
+    let is_public = params.export_type == "public-key";
+    if !key.exportable && !is_public && params.export_type != "certificate-chain" {
         return Err(Failure::bad_request(
             "private key material is not exportable",
         ));
     }
-    match params.what.as_str() {
+    match params.export_type.as_str() {
         "encryption-key" if !kind.supports_encryption() => {
             return Err(Failure::bad_request("encryption not supported for the key"));
         }
@@ -74,12 +80,13 @@ pub(super) async fn export_key(
         }
         _ => {}
     }
+
     let versions = key.exported_versions(&params.version)?;
     let mut loaded_key = LoadedTransitKey::from(key);
     loaded_key
         .load_versions(cx, &params.name, versions.clone())
         .await?;
-    let export_type = params.what;
+    let export_type = params.export_type;
     let keys = loaded_key.map_versions(versions, move |loaded_key, version| {
         Ok(if export_type == "hmac-key" {
             encode_base64(loaded_key.hmac_key(version)?)
@@ -87,9 +94,9 @@ pub(super) async fn export_key(
             loaded_key.certificates(version)?.join("\n").into()
         } else {
             let material = loaded_key.base_material(version)?;
-            match material.public_key()?.filter(|_| is_public) {
-                Some(public) => public.into(),
-                None => material.encode_for_export()?.into(),
+            match material.public_key()? {
+                Some(public) if is_public => public.into(),
+                _ => material.encode_for_export()?.into(),
             }
         })
     });
@@ -102,7 +109,7 @@ pub(super) async fn export_key(
 }
 
 impl TransitKeyMetadata {
-    /// The versions that a request names: all that decrypt, the `latest`, or one.
+    /// Returns the versions that `requested` selects: all from `min_decryption_version` on if it is empty, `latest`, or one version number.
     pub(super) fn exported_versions(&self, requested: &str) -> Result<Vec<u32>, Failure> {
         match requested {
             "" => {

@@ -1,5 +1,6 @@
-//! Keys that come from elsewhere, and keys on their way there. A secret travels encrypted: its owner makes an AES key for it alone, encrypts the secret
-//! with that (AES-KWP, RFC 5649) and the AES key for the server's wrapping key (RSA-OAEP), and sends both, one after the other.
+//! Import of external keys, and their export to other servers (BYOK).
+//!
+//! Key material is always encrypted in transit. The sender generates an ephemeral AES key, and sends that key encrypted with the server's wrapping key (RSA-OAEP), followed by the key material wrapped with the AES key (AES-KWP, RFC 5649).
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use aws_lc_rs::{
         PrivateDecryptingKey, PublicEncryptingKey,
     },
     signature::{
-        self as s, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, PqdsaKeyPair, UnparsedPublicKey,
+        self, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, PqdsaKeyPair, UnparsedPublicKey,
     },
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -35,7 +36,7 @@ use super::{
     named_key::{LoadedTransitKey, TransitKeyMetadata, TransitVersionRecord, encode_base64},
 };
 
-/// What others encrypt keys for: PKCS#8 in base64. Made when somebody asks for it first.
+/// The mount's RSA key with which clients wrap keys for import, as PKCS#8 in base64. Generated when it is first read.
 #[derive(Serialize, Deserialize)]
 struct TransitWrappingKey {
     key: Secret,
@@ -53,7 +54,7 @@ pub(super) struct TransitWrappingKeyResponse {
     public_key: String,
 }
 
-/// Shows the public half of the wrapping key.
+/// Returns the public wrapping key, generating the key pair on first use.
 pub(super) async fn read_wrapping_key(
     cx: Cx<'_>,
     (): (),
@@ -76,18 +77,24 @@ pub(super) async fn read_wrapping_key(
     Ok(Data(TransitWrappingKeyResponse { public_key }))
 }
 
-/// Makes the latest version of the key in `json`, a backup without its base64, the mount's wrapping key.
+/// Stores the latest version of the key in `json`, a base64-decoded backup, as the mount's wrapping key.
 pub async fn transit_wrapping_key(cx: Cx<'_>, json: &[u8]) -> Result<(), Failure> {
     let (key, mut versions) = backup::parse_backup(json).await?;
     let latest = versions.pop_last().map(|(_, version)| version.key);
-    let latest =
-        latest.filter(|secret| key.kind == TransitKeyType::Rsa4096 && !secret.reveal().is_empty());
-    let key = latest
-        .ok_or_else(|| Failure::bad_request("the wrapping key is no private RSA-4096 key"))?;
+    let key = match latest {
+        Some(secret) if key.kind == TransitKeyType::Rsa4096 && !secret.reveal().is_empty() => {
+            secret
+        }
+        _ => {
+            return Err(Failure::bad_request(
+                "the wrapping key is no private RSA-4096 key",
+            ));
+        }
+    };
     cx.store.put("", &TransitWrappingKey { key })
 }
 
-/// OAEP by the hash of this name.
+/// Returns the OAEP variant that uses the named hash. An empty name means SHA-256.
 fn oaep_algorithm(hash: &str) -> Result<&'static OaepAlgorithm, Failure> {
     match hash.to_ascii_uppercase().as_str() {
         "" | "SHA256" => Ok(&OAEP_SHA256_MGF1SHA256),
@@ -100,7 +107,7 @@ fn oaep_algorithm(hash: &str) -> Result<&'static OaepAlgorithm, Failure> {
     }
 }
 
-/// Opens what was encrypted for the wrapping key.
+/// Decrypts key material that was wrapped for the mount's wrapping key.
 async fn unwrap_imported_key(
     cx: Cx<'_>,
     ciphertext: &Secret,
@@ -126,7 +133,7 @@ async fn unwrap_imported_key(
     .await?
 }
 
-/// Undoes AES-KWP.
+/// Unwraps key material with AES-KWP.
 pub(super) fn unwrap_aes_kwp(
     ephemeral_key: &[u8],
     wrapped: &[u8],
@@ -167,7 +174,7 @@ fn wrap_for_export(
     Ok(BASE64_STANDARD.encode(out))
 }
 
-/// A key that comes from elsewhere, as it is stored: a text says what is wrong with it. Asymmetric ones come as PKCS#8, but for ML-KEM.
+/// Validates an imported key and converts it to its stored form. Asymmetric keys must be PKCS#8, except for ML-KEM. The error is a message for the client.
 pub(super) fn parse_private_key(
     kind: TransitKeyType,
     key: &[u8],
@@ -177,9 +184,11 @@ pub(super) fn parse_private_key(
             .to_owned()
     };
     let invalid_len = || {
-        let (len, name) = (key.len(), kind.name());
+        let len = key.len();
+        let name = kind.name();
         Err(format!("invalid key size {len} bytes for key type {name}"))
     };
+
     match kind.family() {
         TransitKeyFamily::Aead(_) | TransitKeyFamily::XChaCha
             if kind.secret_len() != Some(key.len()) =>
@@ -205,7 +214,7 @@ pub(super) fn parse_private_key(
             Ok(Zeroizing::new(seed.as_ref().to_vec()))
         }
         TransitKeyFamily::Ec(curve) => {
-            let pair = EcdsaKeyPair::from_private_key_der(curve.asn1.0, key);
+            let pair = EcdsaKeyPair::from_private_key_der(curve.asn1.signing, key);
             let pair =
                 pair.map_err(|_| format!("expected a private key on the curve {}", curve.name))?;
             let der = pair.to_pkcs8v1().map_err(|_| malformed(()))?;
@@ -213,7 +222,8 @@ pub(super) fn parse_private_key(
         }
         TransitKeyFamily::Rsa(size) => {
             let pair = rsa::KeyPair::from_pkcs8(key).map_err(|_| malformed(()))?;
-            let (expected_len, actual_len) = (size.len(), pair.public_modulus_len());
+            let expected_len = size.len();
+            let actual_len = pair.public_modulus_len();
             if expected_len != actual_len {
                 return Err(format!(
                     "invalid key size: expected {expected_len} bytes, got {actual_len} bytes"
@@ -224,7 +234,7 @@ pub(super) fn parse_private_key(
         }
         TransitKeyFamily::MlDsa(ml_dsa) => {
             let pair = PqdsaKeyPair::from_pkcs8(ml_dsa.signing, key).map_err(|_| malformed(()))?;
-            // The seed stands last, if the key came with it.
+            // The encoding ends with the seed, if the imported key had one.
             let der = pair
                 .to_pkcs8v1()
                 .map_err(|_| "the ML-DSA private key must include its seed".to_owned())?;
@@ -240,13 +250,14 @@ pub(super) fn parse_private_key(
     }
 }
 
-/// A public key that comes from elsewhere, as `SubjectPublicKeyInfo`: as it is stored, or what is wrong with it.
+/// Validates an imported `SubjectPublicKeyInfo` and converts it to its stored form. The error is a message for the client.
 pub(super) fn parse_public_key(kind: TransitKeyType, der: &[u8]) -> Result<Vec<u8>, String> {
     let wrong_type = |_| format!("expected a public key of type {}", kind.name());
     let parsed = match kind.family() {
         TransitKeyFamily::Rsa(size) => {
             let key = PublicEncryptingKey::from_der(der).map_err(wrong_type)?;
-            let (expected_len, actual_len) = (size.len(), key.key_size_bytes());
+            let expected_len = size.len();
+            let actual_len = key.key_size_bytes();
             if expected_len != actual_len {
                 return Err(format!(
                     "invalid key size: expected {expected_len} bytes, got {actual_len} bytes"
@@ -254,14 +265,14 @@ pub(super) fn parse_public_key(kind: TransitKeyType, der: &[u8]) -> Result<Vec<u
             }
             return Ok(der.to_vec());
         }
-        TransitKeyFamily::Ec(curve) => UnparsedPublicKey::new(curve.asn1.1, der)
+        TransitKeyFamily::Ec(curve) => UnparsedPublicKey::new(curve.asn1.verification, der)
             .parse()
             .map_err(|_| format!("invalid curve: expected a public key of {}", curve.name)),
         TransitKeyFamily::MlKem(ml_kem) if ml_kem.is_valid_public_key(der) => {
             return Ok(der.to_vec());
         }
         TransitKeyFamily::MlKem(_) => return Err(invalid_public_key_message()),
-        TransitKeyFamily::Ed25519 => UnparsedPublicKey::new(&s::ED25519, der)
+        TransitKeyFamily::Ed25519 => UnparsedPublicKey::new(&signature::ED25519, der)
             .parse()
             .map_err(wrong_type),
         TransitKeyFamily::MlDsa(ml_dsa) => UnparsedPublicKey::new(ml_dsa.verification, der)
@@ -271,6 +282,7 @@ pub(super) fn parse_public_key(kind: TransitKeyType, der: &[u8]) -> Result<Vec<u
             return Err("provided type does not support public_key import".to_owned());
         }
     };
+
     let der: PublicKeyX509Der<'_> = parsed?.as_der().map_err(|_| invalid_public_key_message())?;
     Ok(der.as_ref().to_vec())
 }
@@ -279,17 +291,21 @@ fn invalid_public_key_message() -> String {
     "the public key is invalid for this key type".to_owned()
 }
 
-/// A key's secret, or its public key, as they are stored.
-type TransitKeyHalves = (Secret, String);
+/// Imported key material in its stored form, in base64. Only one of the fields is set.
+struct ImportedTransitMaterial {
+    secret: Secret,
+    /// `SubjectPublicKeyInfo`, for an import without the private key.
+    public: String,
+}
 
-/// What a request brings.
+/// Unwraps and validates `ciphertext` or, if there is none, parses `public_key`.
 async fn decode_key_material(
     cx: Cx<'_>,
     kind: TransitKeyType,
     ciphertext: Option<&Secret>,
     public_key: Option<&str>,
     hash: &str,
-) -> Result<TransitKeyHalves, Failure> {
+) -> Result<ImportedTransitMaterial, Failure> {
     let import_error = |reason| Failure::BadRequest(format!("error importing key: {reason}"));
     if let Some(ciphertext) = ciphertext {
         let key = unwrap_imported_key(cx, ciphertext, hash).await?;
@@ -297,8 +313,12 @@ async fn decode_key_material(
             parse_private_key(kind, &key)
         })
         .await?;
-        return Ok((encode_base64(&key.map_err(import_error)?), String::new()));
+        return Ok(ImportedTransitMaterial {
+            secret: encode_base64(&key.map_err(import_error)?),
+            public: String::new(),
+        });
     }
+
     if !kind.is_asymmetric() {
         return Err(Failure::bad_request(
             "provided type does not support public_key import",
@@ -308,7 +328,10 @@ async fn decode_key_material(
     let pem =
         pem.ok_or_else(|| import_error("error parsing public key: not in PEM format".to_owned()))?;
     let public = parse_public_key(kind, &pem).map_err(import_error)?;
-    Ok((Secret::default(), BASE64_STANDARD.encode(public)))
+    Ok(ImportedTransitMaterial {
+        secret: Secret::default(),
+        public: BASE64_STANDARD.encode(public),
+    })
 }
 
 /// A key to import.
@@ -320,9 +343,11 @@ pub(super) struct ImportTransitKeyRequest {
     /// Type of the imported key.
     #[serde(rename = "type")]
     #[schemars(extend(
-        "enum" = ["aes128-gcm96", "aes256-gcm96", "chacha20-poly1305", "xchacha20-poly1305", "ed25519", "ecdsa-p256",
-            "ecdsa-p384", "ecdsa-p521", "rsa-2048", "rsa-3072", "rsa-4096", "mldsa-44", "mldsa-65", "mldsa-87", "mlkem-512",
-            "mlkem-768", "mlkem-1024", "hmac"],
+        "enum" = [
+            "aes128-gcm96", "aes256-gcm96", "chacha20-poly1305", "xchacha20-poly1305", "ed25519",
+            "ecdsa-p256", "ecdsa-p384", "ecdsa-p521", "rsa-2048", "rsa-3072", "rsa-4096",
+            "mldsa-44", "mldsa-65", "mldsa-87", "mlkem-512", "mlkem-768", "mlkem-1024", "hmac"
+        ],
         "default" = "aes256-gcm96"
     ))]
     kind: String,
@@ -349,7 +374,6 @@ pub(super) struct ImportTransitKeyRequest {
     auto_rotate_period: Seconds,
 }
 
-/// Takes it in.
 pub(super) async fn import_key(cx: Cx<'_>, params: ImportTransitKeyRequest) -> Result<(), Failure> {
     if params.convergent_encryption {
         return Err(Failure::bad_request(
@@ -367,6 +391,7 @@ pub(super) async fn import_key(cx: Cx<'_>, params: ImportTransitKeyRequest) -> R
     if params.derived && !kind.supports_derivation() {
         return Err(keys::derivation_unsupported_error(kind));
     }
+
     if cx
         .store
         .get::<TransitKeyMetadata>(&params.name)
@@ -377,14 +402,18 @@ pub(super) async fn import_key(cx: Cx<'_>, params: ImportTransitKeyRequest) -> R
             "a key with this name exists; add a version to it with import_version",
         ));
     }
-    let (ciphertext, public) = (params.ciphertext.as_ref(), params.public_key.as_deref());
+
+    let ciphertext = params.ciphertext.as_ref();
+    let public = params.public_key.as_deref();
     if params.derived && ciphertext.is_none() {
         return Err(Failure::bad_request(
-            "a derived Ed25519 key cannot be imported as a public key: its versions are secrets from which key pairs are derived",
+            "a derived Ed25519 key cannot be imported as a public key: its versions are secrets \
+             from which key pairs are derived",
         ));
     }
-    let (secret, public) =
+    let ImportedTransitMaterial { secret, public } =
         decode_key_material(cx, kind, ciphertext, public, &params.hash_function).await?;
+
     let mut key = TransitKeyMetadata {
         kind,
         derived: params.derived,
@@ -422,7 +451,7 @@ pub(super) struct ImportTransitKeyVersionRequest {
     version: Option<u32>,
 }
 
-/// Takes it in.
+/// Adds the private key to a version that has only the matching public key, or else imports a new version.
 pub(super) async fn import_key_version(
     cx: Cx<'_>,
     params: ImportTransitKeyVersionRequest,
@@ -438,9 +467,12 @@ pub(super) async fn import_key_version(
             "import_version needs a key that was imported",
         ));
     }
-    let (ciphertext, public) = (params.ciphertext.as_ref(), params.public_key.as_deref());
-    let (secret, public) =
+
+    let ciphertext = params.ciphertext.as_ref();
+    let public = params.public_key.as_deref();
+    let ImportedTransitMaterial { secret, public } =
         decode_key_material(cx, key.kind, ciphertext, public, &params.hash_function).await?;
+
     let version = params.version.unwrap_or(key.latest_version());
     if !key.made.contains_key(&version) {
         return Err(Failure::bad_request("no such key version"));
@@ -465,6 +497,8 @@ pub(super) async fn import_key_version(
         }
         "cannot import key, key pair does not match"
     };
+
+    // The existing version cannot be completed. That is an error only if the request named it.
     if params.version.is_some() {
         return Err(Failure::bad_request(reason));
     }
@@ -502,7 +536,7 @@ pub(super) struct ByokExportResponse {
     keys: BTreeMap<u32, String>,
 }
 
-/// Encrypts a key for another server.
+/// Exports a key's versions, wrapped for import into another server.
 pub(super) async fn byok_export(
     cx: Cx<'_>,
     params: ByokExportRequest,
@@ -521,6 +555,7 @@ pub(super) async fn byok_export(
             "unsupported key type in use; must be a rsa key",
         ));
     }
+
     let latest = destination.metadata.latest_version();
     destination
         .load_versions(cx, &params.destination, vec![latest])
@@ -528,6 +563,7 @@ pub(super) async fn byok_export(
     let public = destination
         .run_operation(move |loaded_key| loaded_key.base_material(latest)?.public_der())
         .await?;
+
     let versions = source.metadata.exported_versions(&params.version)?;
     source
         .load_versions(cx, &params.source, versions.clone())

@@ -1,10 +1,10 @@
-//! Types of keys, and which algorithm each stands for.
+//! Key types, and the algorithms behind them.
 
 use aws_lc_rs::{
     aead, agreement, digest,
     rsa::KeySize,
     signature::{
-        self as s, EcdsaSigningAlgorithm, EcdsaVerificationAlgorithm, PqdsaSigningAlgorithm,
+        self, EcdsaSigningAlgorithm, EcdsaVerificationAlgorithm, PqdsaSigningAlgorithm,
         PqdsaVerificationAlgorithm,
     },
 };
@@ -17,9 +17,9 @@ use super::{
     rsa_encryption::RsaEncryptionPadding,
 };
 
-/// Vault's name for all ML-DSA keys; `parameter_set` says which.
+/// Vault's type name for all ML-DSA keys, which `parameter_set` distinguishes.
 pub(super) const ML_DSA: &str = "ml-dsa";
-/// The number of an HMAC key in Vault's backups. OpenBao's, 10, is a managed key in Vault.
+/// The type number of an HMAC key in Vault's backups. OpenBao uses 10, which in Vault means a managed key.
 const VAULT_HMAC_TYPE_NUMBER: u8 = 11;
 
 /// A type of key, under Vault's name.
@@ -48,7 +48,7 @@ pub(super) enum TransitKeyType {
     Hmac,
 }
 
-/// What a type's keys are, with what the library needs to know of them.
+/// The algorithm family of a key type, with the parameters that the cryptographic library needs.
 #[derive(Clone, Copy)]
 pub(super) enum TransitKeyFamily {
     Aead(&'static aead::Algorithm),
@@ -62,7 +62,7 @@ pub(super) enum TransitKeyFamily {
 }
 
 impl TransitKeyType {
-    /// All there are, with Vault's name and the number that stands for it in Vault's backups.
+    /// Every key type, with its name in Vault and its type number in backups.
     const ALL: [(Self, &'static str, u8); 18] = [
         (Self::Aes256, "aes256-gcm96", 0),
         (Self::P256, "ecdsa-p256", 1),
@@ -79,7 +79,7 @@ impl TransitKeyType {
         (Self::MlDsa44, "mldsa-44", 12),
         (Self::MlDsa65, "mldsa-65", 13),
         (Self::MlDsa87, "mldsa-87", 14),
-        // Our own: far from the numbers that Vault will give out.
+        // Strongroom's own numbers, far from those that Vault will assign.
         (Self::MlKem512, "mlkem-512", 200),
         (Self::MlKem768, "mlkem-768", 201),
         (Self::MlKem1024, "mlkem-1024", 202),
@@ -90,7 +90,7 @@ impl TransitKeyType {
         entry.map_or("", |(_, name, _)| name)
     }
 
-    /// Its number in a backup.
+    /// Returns the type number to write in a backup.
     pub(super) fn backup_type_number(self) -> u8 {
         if self == Self::Hmac {
             return VAULT_HMAC_TYPE_NUMBER;
@@ -99,7 +99,7 @@ impl TransitKeyType {
         entry.map_or(u8::MAX, |(_, _, number)| *number)
     }
 
-    /// The type with this number in a backup. Vault's HMAC keys have OpenBao's number of XChaCha20; but they alone have a size.
+    /// Returns the type with this number in a backup. Vault's number for HMAC keys is OpenBao's for XChaCha20, but only HMAC keys have a size.
     pub(super) fn from_backup_type_number(number: u8, has_size: bool) -> Option<Self> {
         if number == VAULT_HMAC_TYPE_NUMBER && has_size {
             return Some(Self::Hmac);
@@ -110,7 +110,7 @@ impl TransitKeyType {
         entry.map(|(kind, ..)| *kind)
     }
 
-    /// `44`, `65` or `87` for ML-DSA.
+    /// Returns `44`, `65` or `87` for ML-DSA, and `None` for other types.
     pub(super) fn parameter_set(self) -> Option<&'static str> {
         self.name().strip_prefix("mldsa-")
     }
@@ -125,7 +125,7 @@ impl TransitKeyType {
             })
     }
 
-    /// Only RSA has a choice of padding.
+    /// Rejects a non-default padding unless the key is RSA.
     pub(super) fn check_padding(self, padding: RsaEncryptionPadding) -> Result<(), Failure> {
         if padding == RsaEncryptionPadding::default()
             || matches!(self.family(), TransitKeyFamily::Rsa(_))
@@ -161,7 +161,7 @@ impl TransitKeyType {
         }
     }
 
-    /// Bytes of a key that is nothing but random bytes; `None`: it is more than that, or has no fixed length.
+    /// Returns the length in bytes of a key that consists only of random bytes, or `None` for structured and variable-length keys.
     pub(super) fn secret_len(self) -> Option<usize> {
         match self.family() {
             TransitKeyFamily::Aead(algorithm) => Some(algorithm.key_len()),
@@ -175,7 +175,7 @@ impl TransitKeyType {
         }
     }
 
-    /// Whether the FIPS module approves its algorithm.
+    /// Whether the algorithm is approved in the FIPS module.
     pub(super) fn is_fips_approved(self) -> bool {
         match self.family() {
             TransitKeyFamily::Aead(_) => matches!(self, Self::Aes128 | Self::Aes256),
@@ -189,12 +189,12 @@ impl TransitKeyType {
         }
     }
 
-    /// Whether a key is one secret that others can be derived from.
+    /// Whether the key is a single secret from which other keys can be derived.
     pub(super) fn supports_derivation(self) -> bool {
         self.is_symmetric() || self == Self::Ed25519
     }
 
-    /// Whether it encrypts by one secret.
+    /// Whether the key is for a symmetric cipher. HMAC keys are not.
     pub(super) fn is_symmetric(self) -> bool {
         matches!(
             self.family(),
@@ -202,7 +202,7 @@ impl TransitKeyType {
         )
     }
 
-    /// Whether it has a public key.
+    /// Whether the key has a public key.
     pub(super) fn is_asymmetric(self) -> bool {
         !self.is_symmetric() && self != Self::Hmac
     }
@@ -223,7 +223,7 @@ impl TransitKeyType {
         matches!(self.family(), TransitKeyFamily::Rsa(_))
     }
 
-    /// What Vault calls a version's public key.
+    /// Returns the `name` that Vault reports for a version's public key.
     pub(super) fn public_key_name(self) -> &'static str {
         match self.family() {
             TransitKeyFamily::Ec(curve) => curve.name,
@@ -255,81 +255,83 @@ impl TryFrom<String> for TransitKeyType {
     }
 }
 
-/// A curve, with the hash of its own size.
+/// An elliptic curve, with the hash that matches its size.
 pub(super) struct TransitCurve {
     pub(super) name: &'static str,
     pub(super) hash: &'static digest::Algorithm,
     pub(super) hash_name: &'static str,
-    /// Signatures in DER.
+    /// Algorithms for DER-encoded signatures.
     pub(super) asn1: EcdsaAlgorithmPair,
-    /// Both numbers one after the other, as JWS has them.
+    /// Algorithms for signatures as in JWS: `r` followed by `s`, each of fixed width.
     pub(super) jws: EcdsaAlgorithmPair,
     pub(super) agreement: &'static agreement::Algorithm,
 }
 
-type EcdsaAlgorithmPair = (
-    &'static EcdsaSigningAlgorithm,
-    &'static EcdsaVerificationAlgorithm,
-);
+/// The signing and verification algorithms for one curve and signature encoding.
+#[derive(Clone, Copy)]
+pub(super) struct EcdsaAlgorithmPair {
+    pub(super) signing: &'static EcdsaSigningAlgorithm,
+    pub(super) verification: &'static EcdsaVerificationAlgorithm,
+}
 
 pub(super) static P256: TransitCurve = TransitCurve {
     name: "P-256",
     hash: &digest::SHA256,
     hash_name: "sha2-256",
-    asn1: (
-        &s::ECDSA_P256_SHA256_ASN1_SIGNING,
-        &s::ECDSA_P256_SHA256_ASN1,
-    ),
-    jws: (
-        &s::ECDSA_P256_SHA256_FIXED_SIGNING,
-        &s::ECDSA_P256_SHA256_FIXED,
-    ),
+    asn1: EcdsaAlgorithmPair {
+        signing: &signature::ECDSA_P256_SHA256_ASN1_SIGNING,
+        verification: &signature::ECDSA_P256_SHA256_ASN1,
+    },
+    jws: EcdsaAlgorithmPair {
+        signing: &signature::ECDSA_P256_SHA256_FIXED_SIGNING,
+        verification: &signature::ECDSA_P256_SHA256_FIXED,
+    },
     agreement: &agreement::ECDH_P256,
 };
 static P384: TransitCurve = TransitCurve {
     name: "P-384",
     hash: &digest::SHA384,
     hash_name: "sha2-384",
-    asn1: (
-        &s::ECDSA_P384_SHA384_ASN1_SIGNING,
-        &s::ECDSA_P384_SHA384_ASN1,
-    ),
-    jws: (
-        &s::ECDSA_P384_SHA384_FIXED_SIGNING,
-        &s::ECDSA_P384_SHA384_FIXED,
-    ),
+    asn1: EcdsaAlgorithmPair {
+        signing: &signature::ECDSA_P384_SHA384_ASN1_SIGNING,
+        verification: &signature::ECDSA_P384_SHA384_ASN1,
+    },
+    jws: EcdsaAlgorithmPair {
+        signing: &signature::ECDSA_P384_SHA384_FIXED_SIGNING,
+        verification: &signature::ECDSA_P384_SHA384_FIXED,
+    },
     agreement: &agreement::ECDH_P384,
 };
 static P521: TransitCurve = TransitCurve {
     name: "P-521",
     hash: &digest::SHA512,
     hash_name: "sha2-512",
-    asn1: (
-        &s::ECDSA_P521_SHA512_ASN1_SIGNING,
-        &s::ECDSA_P521_SHA512_ASN1,
-    ),
-    jws: (
-        &s::ECDSA_P521_SHA512_FIXED_SIGNING,
-        &s::ECDSA_P521_SHA512_FIXED,
-    ),
+    asn1: EcdsaAlgorithmPair {
+        signing: &signature::ECDSA_P521_SHA512_ASN1_SIGNING,
+        verification: &signature::ECDSA_P521_SHA512_ASN1,
+    },
+    jws: EcdsaAlgorithmPair {
+        signing: &signature::ECDSA_P521_SHA512_FIXED_SIGNING,
+        verification: &signature::ECDSA_P521_SHA512_FIXED,
+    },
     agreement: &agreement::ECDH_P521,
 };
 
-/// A strength of ML-DSA (FIPS 204).
+/// An ML-DSA parameter set (FIPS 204).
 pub(super) struct MlDsaParameterSet {
     pub(super) signing: &'static PqdsaSigningAlgorithm,
     pub(super) verification: &'static PqdsaVerificationAlgorithm,
 }
 
 static ML_DSA_44: MlDsaParameterSet = MlDsaParameterSet {
-    signing: &s::ML_DSA_44_SIGNING,
-    verification: &s::ML_DSA_44,
+    signing: &signature::ML_DSA_44_SIGNING,
+    verification: &signature::ML_DSA_44,
 };
 static ML_DSA_65: MlDsaParameterSet = MlDsaParameterSet {
-    signing: &s::ML_DSA_65_SIGNING,
-    verification: &s::ML_DSA_65,
+    signing: &signature::ML_DSA_65_SIGNING,
+    verification: &signature::ML_DSA_65,
 };
 static ML_DSA_87: MlDsaParameterSet = MlDsaParameterSet {
-    signing: &s::ML_DSA_87_SIGNING,
-    verification: &s::ML_DSA_87,
+    signing: &signature::ML_DSA_87_SIGNING,
+    verification: &signature::ML_DSA_87,
 };

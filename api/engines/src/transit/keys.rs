@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use strongroom_identity::time::rfc3339 as time;
+use strongroom_identity::time::rfc3339;
 use strongroom_kit::{Cx, Data, Failure, Feature, Response, Seconds, managed::ManagedKeyRef};
 
 use super::{
@@ -92,6 +92,7 @@ impl TransitKeyResponse {
         let creation_times: BTreeMap<_, _> = creation_times
             .map(|(version, created_ms)| (*version, *created_ms))
             .collect();
+
         let mut loaded_key = LoadedTransitKey::from(key);
         let keys: BTreeMap<_, _> = if kind.is_asymmetric() {
             let versions: Vec<_> = creation_times.keys().copied().collect();
@@ -101,12 +102,15 @@ impl TransitKeyResponse {
                 let public = if loaded_key.metadata.derived && context.is_empty() {
                     None
                 } else {
-                    loaded_key.material_for_context(version, &context)?.public_key()?
+                    loaded_key
+                        .material_for_context(version, &context)?
+                        .public_key()?
                 };
+                let created_ms = creation_times.get(&version).copied().unwrap_or_default();
                 Ok(json!({
                     "name": kind.public_key_name(),
                     "public_key": public.unwrap_or_default(),
-                    "creation_time": time(creation_times.get(&version).copied().unwrap_or_default()),
+                    "creation_time": rfc3339(created_ms),
                     "certificate_chain": loaded_key.certificates(version)?.join("\n"),
                 }))
             });
@@ -116,6 +120,7 @@ impl TransitKeyResponse {
                 |(version, created_ms): (u32, u64)| (version, json!(created_ms / 1000));
             creation_times.into_iter().map(creation_secs).collect()
         };
+
         let key = loaded_key.metadata;
         let encrypts = key.encrypts_in_hsm() || (kind.supports_encryption() && !key.is_managed());
         Ok(Self {
@@ -164,7 +169,6 @@ pub(super) struct ReadTransitKeyRequest {
     context: String,
 }
 
-/// Shows one.
 pub(super) async fn read_key(
     cx: Cx<'_>,
     params: ReadTransitKeyRequest,
@@ -188,9 +192,12 @@ pub(super) struct CreateTransitKeyRequest {
     /// Type of the key. `ml-dsa` requires `parameter_set`. `managed_key` uses a key in an HSM.
     #[serde(rename = "type")]
     #[schemars(extend(
-        "enum" = ["aes128-gcm96", "aes256-gcm96", "chacha20-poly1305", "xchacha20-poly1305", "ed25519", "ecdsa-p256",
-            "ecdsa-p384", "ecdsa-p521", "rsa-2048", "rsa-3072", "rsa-4096", "ml-dsa", "mldsa-44", "mldsa-65", "mldsa-87",
-            "mlkem-512", "mlkem-768", "mlkem-1024", "hmac", "managed_key"],
+        "enum" = [
+            "aes128-gcm96", "aes256-gcm96", "chacha20-poly1305", "xchacha20-poly1305", "ed25519",
+            "ecdsa-p256", "ecdsa-p384", "ecdsa-p521", "rsa-2048", "rsa-3072", "rsa-4096", "ml-dsa",
+            "mldsa-44", "mldsa-65", "mldsa-87", "mlkem-512", "mlkem-768", "mlkem-1024", "hmac",
+            "managed_key"
+        ],
         "default" = "aes256-gcm96"
     ))]
     kind: String,
@@ -224,7 +231,7 @@ pub(super) fn check_auto_rotate_period(period: Seconds) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The type of this name; without one the usual.
+/// Parses a key type name. An empty name selects the default type.
 pub(super) fn parse_key_type(name: &str) -> Result<TransitKeyType, Failure> {
     match name {
         "" => Ok(TransitKeyType::default()),
@@ -232,7 +239,7 @@ pub(super) fn parse_key_type(name: &str) -> Result<TransitKeyType, Failure> {
     }
 }
 
-/// What somebody is told who wants to derive from a key of another type.
+/// Returns the error for requesting derivation or convergent encryption with a type that does not support it.
 pub(super) fn derivation_unsupported_error(kind: TransitKeyType) -> Failure {
     Failure::BadRequest(format!(
         "keys of type {} cannot be derived or convergent",
@@ -265,6 +272,7 @@ async fn create_key_if_absent(
         cx.store.feature_level(),
     )?;
     check_auto_rotate_period(params.auto_rotate_period)?;
+
     let managed_key_ref = ManagedKeyRef::from_fields_if_required(
         params.kind == managed::MANAGED_KEY_TYPE,
         &params.managed_key_name,
@@ -273,13 +281,14 @@ async fn create_key_if_absent(
     let kind = if has_parameter_set {
         TransitKeyType::from_ml_dsa_parameter_set(&params.parameter_set)?
     } else {
-        // A managed key brings its own.
+        // The type of a managed key is set later, from the key in the HSM.
         parse_key_type(if managed_key_ref.is_some() {
             ""
         } else {
             &params.kind
         })?
     };
+
     if params.convergent_encryption && !params.derived {
         return Err(Failure::bad_request(
             "convergent encryption requires derivation to be enabled",
@@ -296,9 +305,11 @@ async fn create_key_if_absent(
             "key_size of an HMAC key must be 32 to 512 bytes",
         ));
     }
+
     if let Some(key) = cx.store.get::<TransitKeyMetadata>(&params.name).await? {
         return TransitKeyResponse::load(cx, &params.name, key, &[]).await;
     }
+
     let mut key = TransitKeyMetadata {
         kind,
         key_size: u32::try_from(size).unwrap_or_default(),
@@ -329,7 +340,6 @@ pub(super) struct RotateTransitKeyRequest {
     managed_key_id: String,
 }
 
-/// Makes a new version.
 pub(super) async fn rotate_key(
     cx: Cx<'_>,
     params: RotateTransitKeyRequest,
@@ -343,6 +353,7 @@ pub(super) async fn rotate_key(
             "imported key {name} does not allow rotation within Vault"
         )));
     }
+
     match ManagedKeyRef::from_fields_if_required(
         key.is_managed(),
         &params.managed_key_name,
@@ -390,7 +401,6 @@ fn validate_min_version(requested: i64, operation: &str, latest: u32) -> Result<
     })
 }
 
-/// Changes what may be done with a key.
 pub(super) async fn update_key_config(
     cx: Cx<'_>,
     params: UpdateTransitKeyRequest,
@@ -401,6 +411,7 @@ pub(super) async fn update_key_config(
             params.name
         )));
     };
+
     let mut warning = None;
     if let Some(requested) = params.min_decryption_version {
         let requested = validate_min_version(requested, "decryption", key.latest_version())?;
@@ -413,10 +424,13 @@ pub(super) async fn update_key_config(
         key.min_encryption_version =
             validate_min_version(requested, "encryption", key.latest_version())?;
     }
-    let (min_encryption, min_decryption) = (key.min_encryption_version, key.min_decryption_version);
+
+    let min_encryption = key.min_encryption_version;
+    let min_decryption = key.min_decryption_version;
     if min_encryption > 0 && min_encryption < min_decryption {
         return Err(Failure::BadRequest(format!(
-            "min_encryption_version ({min_encryption}) must not be below min_decryption_version ({min_decryption})"
+            "min_encryption_version ({min_encryption}) must not be below min_decryption_version \
+             ({min_decryption})"
         )));
     }
     if min_decryption < key.min_available_version {
@@ -424,6 +438,7 @@ pub(super) async fn update_key_config(
             "min_decryption_version must not be below min_available_version",
         ));
     }
+
     if let Some(period) = params.auto_rotate_period {
         check_auto_rotate_period(period)?;
         if period.0 > 0 && period != key.auto_rotate_period {
@@ -435,6 +450,7 @@ pub(super) async fn update_key_config(
     key.exportable |= params.exportable.unwrap_or_default();
     key.allow_plaintext_backup |= params.allow_plaintext_backup.unwrap_or_default();
     key.check_managed_settings()?;
+
     cx.store.put(&params.name, &key)?;
     let response =
         Response::from_data(&TransitKeyResponse::load(cx, &params.name, key, &[]).await?)?;
@@ -455,7 +471,7 @@ pub(super) struct TrimTransitKeyRequest {
     min_available_version: Option<i64>,
 }
 
-/// Removes old versions.
+/// Permanently deletes the versions below `min_available_version`.
 pub(super) async fn trim_key(
     cx: Cx<'_>,
     params: TrimTransitKeyRequest,
@@ -465,6 +481,7 @@ pub(super) async fn trim_key(
     let requested = params.min_available_version;
     let requested =
         requested.ok_or_else(|| Failure::bad_request("missing min_available_version"))?;
+
     let is_at_most = |limit: u32| requested <= i64::from(limit);
     let reason = if requested < i64::from(key.min_available_version) {
         "cannot be decremented"
@@ -484,11 +501,12 @@ pub(super) async fn trim_key(
             "minimum available version {reason}"
         )));
     }
+
     key.min_available_version = u32::try_from(requested).unwrap_or_default();
     let trimmed: Vec<u32> = key
         .made
         .range(..key.min_available_version)
-        .map(|(n, _)| *n)
+        .map(|(version, _)| *version)
         .collect();
     for version in trimmed {
         key.remove_version(cx.store, &params.name, version);
@@ -499,7 +517,7 @@ pub(super) async fn trim_key(
         .map(Data)
 }
 
-/// Removes a key with everything that only it could decrypt.
+/// Permanently deletes a key and all its versions. Data that it encrypted can no longer be decrypted.
 pub(super) async fn delete_key(
     cx: Cx<'_>,
     TransitKeyPath { name }: TransitKeyPath,
@@ -541,7 +559,7 @@ async fn set_soft_deleted(
     }))
 }
 
-/// Has it refuse everything.
+/// Disables a key until it is restored.
 pub(super) async fn soft_delete(
     cx: Cx<'_>,
     TransitKeyPath { name }: TransitKeyPath,
@@ -549,7 +567,7 @@ pub(super) async fn soft_delete(
     set_soft_deleted(cx, &name, true, "key was already marked as soft deleted").await
 }
 
-/// Has it work again.
+/// Enables a soft-deleted key again.
 pub(super) async fn restore_soft_deleted(
     cx: Cx<'_>,
     TransitKeyPath { name }: TransitKeyPath,
@@ -557,7 +575,7 @@ pub(super) async fn restore_soft_deleted(
     set_soft_deleted(cx, &name, false, "key was already restored").await
 }
 
-/// Changes the settings of the mount, and shows them.
+/// Stores and returns the mount's configuration.
 pub(super) async fn write_keys_config(
     cx: Cx<'_>,
     config: TransitKeysConfig,
@@ -566,7 +584,7 @@ pub(super) async fn write_keys_config(
     Ok(Data(config))
 }
 
-/// Keeps the size of a cache that there is not, and shows it.
+/// Stores and returns the cache size, which has no effect and exists for compatibility with Vault.
 pub(super) async fn write_cache_config(
     cx: Cx<'_>,
     config: TransitCacheConfig,

@@ -1,8 +1,6 @@
-//! Wycheproof's and NIST's vectors, through the functions that the endpoints call.
+//! Known-answer tests: runs the vectors of Wycheproof and NIST through the functions that the endpoints call.
 //!
-//! Vectors with parameters that transit does not offer (other nonce sizes, labels, salts, contexts) are passed over; each file must have some
-//! that are not. Encrypting and most signing are randomised, so `tests.rs` checks them by the decrypting and verifying that is checked here.
-//! Vault's counter-mode derivation counts from 0, so NIST has no vectors for it.
+//! Vectors with parameters that transit does not offer (other nonce sizes, labels, salts, contexts) are skipped, but each file must have some that run. Encryption and most signing are randomized, so `tests.rs` checks them against the decryption and verification that are tested here. Vault's counter-mode derivation counts from 0, so NIST has no vectors for it.
 
 use aws_lc_rs::{
     agreement,
@@ -20,7 +18,7 @@ use super::{
     signature_options::{PssSaltLength, TransitSignatureOptions},
 };
 
-/// The name and text of one of Wycheproof's files.
+/// Returns the name and the JSON text of a Wycheproof file.
 macro_rules! vectors {
     ($module:ident, $($name:tt)+) => {{
         let name = format!($($name)+);
@@ -29,10 +27,11 @@ macro_rules! vectors {
     }};
 }
 
-/// `accepts(group, test)` must say what the file says; `None`: transit has no such parameters.
+/// Asserts that `accepts(group, test)` agrees with each vector's expected result. `accepts` returns `None` to skip a vector whose parameters transit does not offer.
 fn check_vectors((name, text): (String, &str), accepts: impl Fn(&Value, &Value) -> Option<bool>) {
     let file: Value = serde_json::from_str(text).unwrap();
-    let (mut count, mut mismatches) = (0, Vec::new());
+    let mut count = 0;
+    let mut mismatches = Vec::new();
     for group in file["testGroups"].as_array().unwrap() {
         for test in group["tests"].as_array().unwrap() {
             let Some(accepted) = accepts(group, test) else {
@@ -59,7 +58,7 @@ fn key_type(name: String) -> TransitKeyType {
     name.try_into().unwrap()
 }
 
-/// Whether there is an output; it must be the right one.
+/// Returns whether there is an output, and asserts that any output equals `expected`.
 fn check_output(output: Option<ZeroizingBytes>, expected: &[u8]) -> bool {
     output
         .inspect(|output| assert_eq!(**output, expected))
@@ -117,14 +116,15 @@ fn ciphers() {
         ("xchacha20_poly1305", TransitKeyType::XChaCha20, 256, 192),
     ] {
         check_vectors(vectors!(aead, "{name}"), |group, test| {
-            (group["keySize"] == key_bits && group["ivSize"] == nonce_bits).then(|| {
-                let ciphertext = ["iv", "ct", "tag"]
-                    .map(|part| decode_hex(&test[part]))
-                    .concat();
-                let plaintext = TransitKeyMaterial::new(kind, &decode_hex(&test["key"]))
-                    .decrypt(&ciphertext, &decode_hex(&test["aad"]));
-                check_output(plaintext.ok(), &decode_hex(&test["msg"]))
-            })
+            if group["keySize"] != key_bits || group["ivSize"] != nonce_bits {
+                return None;
+            }
+            let ciphertext = ["iv", "ct", "tag"]
+                .map(|part| decode_hex(&test[part]))
+                .concat();
+            let plaintext = TransitKeyMaterial::new(kind, &decode_hex(&test["key"]))
+                .decrypt(&ciphertext, &decode_hex(&test["aad"]));
+            Some(check_output(plaintext.ok(), &decode_hex(&test["msg"])))
         });
     }
 }
@@ -133,7 +133,10 @@ fn ciphers() {
 fn key_wrapping() {
     check_vectors(vectors!(keywrap, "aes_kwp"), |group, test| {
         let plaintext = unwrap_aes_kwp(&decode_hex(&test["key"]), &decode_hex(&test["ct"]));
-        (group["keySize"] == 256).then(|| check_output(plaintext.ok(), &decode_hex(&test["msg"])))
+        if group["keySize"] != 256 {
+            return None;
+        }
+        Some(check_output(plaintext.ok(), &decode_hex(&test["msg"])))
     });
 }
 
@@ -142,13 +145,16 @@ fn derivation() {
     check_vectors(vectors!(hkdf, "hkdf_sha256"), |_, test| {
         let len = test["size"].as_u64().unwrap().try_into().unwrap();
         let key = derive_key(&decode_hex(&test["ikm"]), &decode_hex(&test["info"]), len);
-        (test["salt"] == "").then(|| check_output(key, &decode_hex(&test["okm"])))
+        if test["salt"] != "" {
+            return None;
+        }
+        Some(check_output(key, &decode_hex(&test["okm"])))
     });
 }
 
 #[test]
 fn hashes_and_hmacs() {
-    // Of "abc", NIST's example message.
+    // Digests of "abc", NIST's example message.
     #[rustfmt::skip]
     let digests = [
         ("sha2-224", "23097d223405d8228642a477bda255b32aadbce4bda0b3f7e36c9da7"),
@@ -245,13 +251,13 @@ fn rsa_decryption() {
         check_vectors(
             vectors!(rsa_oaep, "rsa_oaep_{bits}_sha256_mgf1sha256"),
             |group, test| {
-                (test["label"] == "").then(|| {
-                    let key =
-                        parse_private_key(kind, &decode_hex(&group["privateKeyPkcs8"])).unwrap();
-                    let plaintext =
-                        TransitKeyMaterial::new(kind, &key).decrypt(&decode_hex(&test["ct"]), &[]);
-                    check_output(plaintext.ok(), &decode_hex(&test["msg"]))
-                })
+                if test["label"] != "" {
+                    return None;
+                }
+                let key = parse_private_key(kind, &decode_hex(&group["privateKeyPkcs8"])).unwrap();
+                let plaintext =
+                    TransitKeyMaterial::new(kind, &key).decrypt(&decode_hex(&test["ct"]), &[]);
+                Some(check_output(plaintext.ok(), &decode_hex(&test["msg"])))
             },
         );
     }
@@ -262,10 +268,8 @@ fn rsa_decryption_with_pkcs1v15() {
     check_vectors(
         vectors!(rsa_pkcs1_decrypt, "rsa_pkcs1_2048"),
         |group, test| {
-            let (key, ciphertext) = (
-                decode_hex(&group["privateKeyPkcs8"]),
-                decode_hex(&test["ct"]),
-            );
+            let key = decode_hex(&group["privateKeyPkcs8"]);
+            let ciphertext = decode_hex(&test["ct"]);
             let plaintext =
                 rsa_encryption::decrypt(&key, &ciphertext, RsaEncryptionPadding::Pkcs1v15);
             Some(check_output(plaintext.ok(), &decode_hex(&test["msg"])))
@@ -283,14 +287,13 @@ fn ml_dsa() {
             |group, test| {
                 let public =
                     TransitKeyMaterial::new(kind, &decode_hex(&group["privateSeed"])).public_der();
-                decode_hex(&test["ctx"])
-                    .is_empty()
-                    // No seed at all is a version without a private key, which gives nothing.
-                    .then(|| {
-                        public.is_ok_and(|der| {
-                            !der.is_empty() && der.ends_with(&decode_hex(&group["publicKey"]))
-                        })
-                    })
+                if !decode_hex(&test["ctx"]).is_empty() {
+                    return None;
+                }
+                // An empty seed is treated as a version without a private key, and yields empty DER.
+                Some(public.is_ok_and(|der| {
+                    !der.is_empty() && der.ends_with(&decode_hex(&group["publicKey"]))
+                }))
             },
         );
     }
@@ -303,6 +306,7 @@ fn ml_kem() {
         let TransitKeyFamily::MlKem(ml_kem) = kind.family() else {
             panic!("no ML-KEM");
         };
+
         check_vectors(vectors!(mlkem, "mlkem_{size}_keygen_seed"), |_, test| {
             let key = parse_private_key(kind, &decode_hex(&test["dk"])).unwrap();
             Some(
@@ -310,9 +314,11 @@ fn ml_kem() {
                     == ml_kem.to_spki(&decode_hex(&test["ek"])),
             )
         });
+
         check_vectors(vectors!(mlkem, "mlkem_{size}_encaps"), |_, test| {
             Some(parse_public_key(kind, &ml_kem.to_spki(&decode_hex(&test["ek"]))).is_ok())
         });
+
         check_vectors(
             vectors!(mlkem, "mlkem_{size}_semi_expanded_decaps"),
             |_, test| {
@@ -327,6 +333,7 @@ fn ml_kem() {
                 let Some(secret) = test.get("K") else {
                     return Some(parse_private_key(kind, &key).is_ok());
                 };
+
                 let body = TransitKeyMaterial::new(TransitKeyType::Aes256, &decode_hex(secret))
                     .encrypt(b"abc", &[])
                     .unwrap();

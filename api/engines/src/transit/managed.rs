@@ -1,6 +1,6 @@
-//! Keys of type `managed_key`: each version is a key in an HSM, which signs (a pair) or encrypts (AES). Verifying takes only the public key, which is stored here.
+//! Keys of type `managed_key`: each version is a key in an HSM, which signs (a key pair) or encrypts (an AES key). Verification needs only the public key, which is stored in the mount.
 //!
-//! Invariant: such a key does nothing with a secret outside of the HSM. A pair encrypts nothing, since it could not decrypt it.
+//! Invariant: no operation with such a key uses secret material outside the HSM. A key pair does not encrypt, because it could not decrypt the result.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use strongroom_kit::{
@@ -14,7 +14,7 @@ use super::{
     signature_options::{PssSaltLength, TransitSignatureOptions},
 };
 
-/// What clients call the type.
+/// The type name in requests and responses.
 pub(super) const MANAGED_KEY_TYPE: &str = "managed_key";
 
 impl TransitKeyMetadata {
@@ -22,12 +22,12 @@ impl TransitKeyMetadata {
         !self.managed.is_empty()
     }
 
-    /// Whether it is a managed AES key.
+    /// Whether this is a managed AES key.
     pub(super) fn encrypts_in_hsm(&self) -> bool {
         self.is_managed() && self.kind.is_symmetric()
     }
 
-    /// A version of such a key.
+    /// Returns the HSM cipher for a version of a managed AES key.
     pub(super) async fn managed_cipher(
         &self,
         cx: Cx<'_>,
@@ -39,11 +39,12 @@ impl TransitKeyMetadata {
         cipher.await?.ok_or_else(missing)
     }
 
-    /// For everything that a managed key does not do.
+    /// Rejects a managed key, for the operations that managed keys do not support.
     pub(super) fn check_not_managed(&self) -> Result<(), Failure> {
         if self.is_managed() {
             return Err(Failure::bad_request(
-                "a key of type managed_key only signs (with a key pair) or encrypts (with an AES key)",
+                "a key of type managed_key only signs (with a key pair) or encrypts (with an AES \
+                 key)",
             ));
         }
         Ok(())
@@ -57,13 +58,14 @@ impl TransitKeyMetadata {
             || self.auto_rotate_period.0 > 0;
         if self.is_managed() && needs_secret {
             return Err(Failure::bad_request(
-                "derived, exportable, allow_plaintext_backup and auto_rotate_period are not supported for the type managed_key",
+                "derived, exportable, allow_plaintext_backup and auto_rotate_period are not \
+                 supported for the type managed_key",
             ));
         }
         Ok(())
     }
 
-    /// Makes a managed key its next version. Stores both.
+    /// Adds the referenced managed key as the next version, and stores the version and the metadata.
     pub(super) async fn add_managed_version(
         &mut self,
         cx: Cx<'_>,
@@ -87,6 +89,7 @@ impl TransitKeyMetadata {
                 self.kind.name()
             )));
         }
+
         self.kind = kind;
         self.managed
             .insert(self.latest_version().saturating_add(1), id);
@@ -95,7 +98,7 @@ impl TransitKeyMetadata {
     }
 }
 
-/// Has the HSM sign `message`.
+/// Signs `message` in the HSM.
 pub(super) async fn sign(
     key: &ManagedKey,
     message: &[u8],
@@ -110,12 +113,14 @@ pub(super) async fn sign(
             "a managed key can only sign sha2-256, sha2-384 and sha2-512 hashes",
         ));
     }
+
     let pss = matches!(key.key_type, ManagedKeyType::Rsa(_)) && !options.pkcs1;
     if pss && matches!(options.salt_length, PssSaltLength::Bytes(len) if len != digest.len()) {
         return Err(Failure::bad_request(
             "with a managed key, salt_length must equal the length of the hash",
         ));
     }
+
     if options.jws {
         key.signer.sign(&digest, pss).await
     } else {

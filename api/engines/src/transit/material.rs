@@ -1,6 +1,6 @@
-//! What is computed with a key. All of it is done by libraries; nothing here knows names, versions or storage.
+//! Cryptographic operations on key material. Libraries implement all primitives, and nothing here depends on key names, versions or storage.
 //!
-//! A key's secret is stored as random bytes (for Ed25519 and ML-DSA the seed), or as PKCS#8 for curves and RSA; for ML-KEM see `ml_kem.rs`.
+//! A secret is stored as random bytes (the seed, for Ed25519 and ML-DSA), or as PKCS#8 for ECDSA and RSA. For ML-KEM, see `ml_kem.rs`.
 
 use std::sync::OnceLock;
 
@@ -8,11 +8,11 @@ use aws_lc_rs::{
     aead::{self, Aad, LessSafeKey, Nonce, RandomizedNonceKey, UnboundKey},
     agreement, digest,
     encoding::{AsDer as _, EcPrivateKeyRfc5915Der, Pkcs8V1Der, PublicKeyX509Der},
-    hkdf, hmac as fast_hmac,
+    hkdf, hmac as aws_lc_hmac,
     rand::SystemRandom,
     rsa,
     signature::{
-        self as s, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, PqdsaKeyPair, UnparsedPublicKey,
+        self, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, PqdsaKeyPair, UnparsedPublicKey,
     },
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -34,16 +34,16 @@ use super::{
     signature_options::TransitSignatureOptions,
 };
 
-/// What RFC 5869 uses without a salt. The FIPS module does not approve an empty one, which gives the same keys.
+/// The default salt of RFC 5869. An empty salt yields the same keys, but the FIPS module does not approve it.
 const HKDF_ZERO_SALT: [u8; 32] = [0; 32];
 
 impl TransitCurve {
-    /// Whether the FIPS module does the hashing too: only then is ECDSA an approved service.
+    /// Whether the FIPS module also hashes the message. ECDSA is an approved service only in that case.
     fn hashes_in_fips_module(&self, options: &TransitSignatureOptions) -> bool {
         fips::ENABLED && !options.prehashed && options.hash == self.hash_name
     }
 
-    /// ECDSA takes the first bits of a hash, as many as the curve has: so any hash can stand in the place of the curve's own.
+    /// Truncates or left-pads `hash` to the length of the curve's own hash. ECDSA uses only as many leading bits as the curve has, so any hash can be substituted this way.
     fn fit_digest(&self, hash: &[u8]) -> Result<digest::Digest, Failure> {
         let len = self.hash.output_len();
         let truncated = hash.get(..len).unwrap_or(hash);
@@ -53,13 +53,13 @@ impl TransitCurve {
     }
 }
 
-/// New key material, as it is stored. `size`: of an HMAC key.
+/// Generates key material in its stored form. `size` is the length in bytes of an HMAC key, and is ignored for other types.
 pub(super) async fn generate_key(
     kind: TransitKeyType,
     size: usize,
 ) -> Result<ZeroizingBytes, Failure> {
     match kind.family() {
-        // Some tenths of a second, or some seconds.
+        // This takes from tenths of a second to several seconds.
         TransitKeyFamily::Rsa(size) => {
             cpu_pool::run_long(move || {
                 let pair = rsa::KeyPair::generate(size).map_err(crypto_failure)?;
@@ -70,7 +70,7 @@ pub(super) async fn generate_key(
         }
         TransitKeyFamily::MlKem(ml_kem) => ml_kem.generate(),
         TransitKeyFamily::Ec(curve) => {
-            let pair = EcdsaKeyPair::generate(curve.asn1.0).map_err(crypto_failure)?;
+            let pair = EcdsaKeyPair::generate(curve.asn1.signing).map_err(crypto_failure)?;
             let der = pair.to_pkcs8v1().map_err(crypto_failure)?;
             Ok(Zeroizing::new(der.as_ref().to_vec()))
         }
@@ -82,17 +82,17 @@ pub(super) async fn generate_key(
     }
 }
 
-/// How a secret is derived from another one.
+/// The key derivation function of a derived key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(super) enum TransitKdf {
-    /// RFC 5869 by SHA-256, with the context as its info.
+    /// HKDF-SHA256 (RFC 5869), with the context as `info`.
     #[default]
     Hkdf,
-    /// NIST SP 800-108 in counter mode by HMAC-SHA-256. Vault derives so from keys that were imported.
+    /// NIST SP 800-108 in counter mode with HMAC-SHA-256. Vault uses it for imported keys.
     Counter,
 }
 
-/// An ECDSA key as it is parsed for each form of signatures, once it was needed.
+/// An ECDSA key, parsed on first use for each signature encoding.
 #[derive(Default)]
 pub(super) struct ParsedEcdsaKeyPairs {
     asn1: OnceLock<EcdsaKeyPair>,
@@ -106,10 +106,10 @@ impl ParsedEcdsaKeyPairs {
         jws: bool,
         pkcs8: &[u8],
     ) -> Result<&EcdsaKeyPair, Failure> {
-        let (cached, (algorithm, _)) = if jws {
-            (&self.jws, curve.jws)
+        let (cached, algorithm) = if jws {
+            (&self.jws, curve.jws.signing)
         } else {
-            (&self.asn1, curve.asn1)
+            (&self.asn1, curve.asn1.signing)
         };
         if let Some(pair) = cached.get() {
             return Ok(pair);
@@ -119,26 +119,26 @@ impl ParsedEcdsaKeyPairs {
     }
 }
 
-/// A version's secret, with what a request says about it.
+/// The material of one key version, with the parameters of one operation.
 pub(super) struct TransitKeyMaterial<'k> {
     pub(super) kind: TransitKeyType,
-    /// Empty: only the public key is known.
+    /// The secret or private key. Empty if the version has only a public key.
     pub(super) key: &'k [u8],
-    /// `SubjectPublicKeyInfo`, if that is all there is.
+    /// `SubjectPublicKeyInfo`, if the version has no private key.
     pub(super) public_key: &'k [u8],
-    /// Where `key` is kept once it is parsed.
+    /// Cache for the parsed form of an ECDSA `key`.
     pub(super) parsed_pairs: Option<&'k ParsedEcdsaKeyPairs>,
-    /// For keys that others are derived from.
+    /// The derivation context, for derived keys.
     pub(super) context: Option<&'k [u8]>,
     pub(super) derivation: TransitKdf,
-    /// The same plaintext gives the same ciphertext.
+    /// Whether the same plaintext yields the same ciphertext.
     pub(super) convergent: bool,
     /// For RSA encryption.
     pub(super) padding: RsaEncryptionPadding,
 }
 
 impl<'k> TransitKeyMaterial<'k> {
-    /// A secret as it is.
+    /// Wraps a secret, without derivation and with default options.
     pub(super) fn new(kind: TransitKeyType, key: &'k [u8]) -> Self {
         Self {
             kind,
@@ -157,18 +157,20 @@ impl<'k> TransitKeyMaterial<'k> {
         !self.key.is_empty()
     }
 
-    /// The secret itself, or what is derived from it.
+    /// Returns `len` bytes derived for the context, or the secret itself if there is no context.
     pub(super) fn effective_secret(&self, len: usize) -> Result<ZeroizingBytes, Failure> {
         let Some(context) = self.context else {
             return Ok(Zeroizing::new(self.key.to_vec()));
         };
-        // Vault takes the private and the public key of Ed25519 together.
+
+        // For Ed25519, Vault derives from the seed followed by the public key.
         let input_key = if self.kind == TransitKeyType::Ed25519 {
             let pair = Ed25519KeyPair::from_seed_unchecked(self.key).map_err(crypto_failure)?;
             Zeroizing::new([self.key, pair.public_key().as_ref()].concat())
         } else {
             Zeroizing::new(self.key.to_vec())
         };
+
         let mut out = Zeroizing::new(vec![0; len]);
         match self.derivation {
             TransitKdf::Hkdf => {
@@ -184,10 +186,10 @@ impl<'k> TransitKeyMaterial<'k> {
                 let bits = u32::try_from(len * 8)
                     .map_err(crypto_failure)?
                     .to_be_bytes();
-                let key = fast_hmac::Key::new(fast_hmac::HMAC_SHA256, &input_key);
+                let key = aws_lc_hmac::Key::new(aws_lc_hmac::HMAC_SHA256, &input_key);
                 for (counter, chunk) in (0u32..).zip(out.chunks_mut(32)) {
                     let input = [&counter.to_be_bytes(), context, &bits].concat();
-                    let block = fast_hmac::sign(&key, &input);
+                    let block = aws_lc_hmac::sign(&key, &input);
                     let block = block
                         .as_ref()
                         .get(..chunk.len())
@@ -200,7 +202,7 @@ impl<'k> TransitKeyMaterial<'k> {
         Ok(out)
     }
 
-    /// The key that encrypts, and for convergent ones the key that nonces are made by.
+    /// Returns the cipher, and the key from which convergent encryption derives nonces. That key is empty without convergence.
     fn cipher_and_nonce_key(&self) -> Result<(TransitAead, ZeroizingBytes), Failure> {
         let len = self.kind.secret_len().ok_or(()).map_err(crypto_failure)?;
         let secret = self.effective_secret(len + if self.convergent { 32 } else { 0 })?;
@@ -218,7 +220,7 @@ impl<'k> TransitKeyMaterial<'k> {
         Ok((cipher, Zeroizing::new(nonce_key.to_vec())))
     }
 
-    /// RSA cannot authenticate associated data.
+    /// Rejects associated data for RSA, which cannot authenticate it.
     fn check_associated_data(&self, associated_data: &[u8]) -> Result<(), Failure> {
         if self.kind.is_rsa() && !associated_data.is_empty() {
             return Err(Failure::BadRequest(format!(
@@ -229,7 +231,7 @@ impl<'k> TransitKeyMaterial<'k> {
         Ok(())
     }
 
-    /// Nonce, ciphertext and tag; or an RSA ciphertext.
+    /// Returns `nonce | ciphertext | tag`, preceded by the encapsulation for ML-KEM. For RSA, returns the RSA ciphertext.
     pub(super) fn encrypt(
         &self,
         plaintext: &[u8],
@@ -245,6 +247,7 @@ impl<'k> TransitKeyMaterial<'k> {
                 .encrypt(plaintext, associated_data)?;
             return Ok([encapsulation.as_ref(), &body].concat());
         }
+
         if let TransitKeyFamily::Aead(algorithm) = self.kind.family()
             && fips::ENABLED
             && self.kind.is_fips_approved()
@@ -253,13 +256,14 @@ impl<'k> TransitKeyMaterial<'k> {
             let key = self.effective_secret(algorithm.key_len())?;
             return encrypt_with_internal_nonce(algorithm, &key, plaintext, associated_data);
         }
+
         let (cipher, nonce_key) = self.cipher_and_nonce_key()?;
         let nonce = if self.convergent {
-            // Associated data belongs into it: one nonce for two of them would give the key for the tags away.
+            // The nonce must depend on the associated data: reusing a nonce with different associated data would reveal the authentication key.
             let mac = if associated_data.is_empty() {
                 HmacSha256::new(&nonce_key).sign(&[plaintext])
             } else {
-                // By another key, or a plaintext alone could be made to look like these parts.
+                // Use a separate key. Otherwise a plaintext without associated data could be crafted to equal this input.
                 let key = Zeroizing::new([nonce_key.as_slice(), b"associated data"].concat());
                 HmacSha256::new(&key).sign(&[
                     &(associated_data.len() as u64).to_be_bytes(),
@@ -279,7 +283,7 @@ impl<'k> TransitKeyMaterial<'k> {
         )
     }
 
-    /// What [`TransitKeyMaterial::encrypt`] was given.
+    /// Reverses [`TransitKeyMaterial::encrypt`].
     pub(super) fn decrypt(
         &self,
         ciphertext: &[u8],
@@ -291,6 +295,7 @@ impl<'k> TransitKeyMaterial<'k> {
             ));
         }
         self.check_associated_data(associated_data)?;
+
         if self.kind.is_rsa() {
             return rsa_encryption::decrypt(self.key, ciphertext, self.padding);
         }
@@ -299,6 +304,7 @@ impl<'k> TransitKeyMaterial<'k> {
             return TransitKeyMaterial::new(TransitKeyType::Aes256, secret.as_ref())
                 .decrypt(body, associated_data);
         }
+
         let (cipher, _) = self.cipher_and_nonce_key()?;
         let parts = ciphertext.split_at_checked(cipher.nonce_len());
         let parts = parts.filter(|(_, body)| body.len() >= TAG_LEN);
@@ -311,7 +317,6 @@ impl<'k> TransitKeyMaterial<'k> {
         Ed25519KeyPair::from_seed_unchecked(&self.effective_secret(32)?).map_err(crypto_failure)
     }
 
-    /// Signs `message`.
     pub(super) fn sign(
         &self,
         message: &[u8],
@@ -322,6 +327,7 @@ impl<'k> TransitKeyMaterial<'k> {
                 "requested version for signing does not contain a private part",
             ));
         }
+
         match self.kind.family() {
             TransitKeyFamily::Ed25519 => {
                 Ok(self.ed25519_key_pair()?.sign(message).as_ref().to_vec())
@@ -345,7 +351,7 @@ impl<'k> TransitKeyMaterial<'k> {
                     return Ok(signature.map_err(crypto_failure)?.as_ref().to_vec());
                 }
                 let hash = curve.fit_digest(&options.message_digest(message)?)?;
-                // Not moved: it has room for any kind of signature, kilobytes.
+                // Match by reference to avoid a move: the value has room for any kind of signature, and takes kilobytes.
                 match &pair.sign_digest(&hash) {
                     Ok(signature) => Ok(signature.as_ref().to_vec()),
                     Err(error) => Err(crypto_failure(error)),
@@ -359,7 +365,7 @@ impl<'k> TransitKeyMaterial<'k> {
         }
     }
 
-    /// Whether `signature` is of `message`.
+    /// Whether `signature` is valid for `message`.
     pub(super) fn verify(
         &self,
         message: &[u8],
@@ -369,7 +375,7 @@ impl<'k> TransitKeyMaterial<'k> {
         let public = self.public_der()?;
         match self.kind.family() {
             TransitKeyFamily::Ed25519 => {
-                let public = UnparsedPublicKey::new(&s::ED25519, &public);
+                let public = UnparsedPublicKey::new(&signature::ED25519, &public);
                 Ok(public.verify(message, signature).is_ok())
             }
             TransitKeyFamily::MlDsa(ml_dsa) => {
@@ -377,8 +383,8 @@ impl<'k> TransitKeyMaterial<'k> {
                 Ok(public.verify(message, signature).is_ok())
             }
             TransitKeyFamily::Ec(curve) => {
-                let (_, algorithm) = if options.jws { curve.jws } else { curve.asn1 };
-                let public = UnparsedPublicKey::new(algorithm, &public);
+                let algorithms = if options.jws { curve.jws } else { curve.asn1 };
+                let public = UnparsedPublicKey::new(algorithms.verification, &public);
                 if curve.hashes_in_fips_module(options) {
                     return Ok(public.verify(message, signature).is_ok());
                 }
@@ -395,11 +401,12 @@ impl<'k> TransitKeyMaterial<'k> {
         }
     }
 
-    /// The public key as `SubjectPublicKeyInfo` (RFC 5280); for keys that have one.
+    /// Returns the public key of an asymmetric key as `SubjectPublicKeyInfo` (RFC 5280).
     pub(super) fn public_der(&self) -> Result<Vec<u8>, Failure> {
         if !self.has_secret() {
             return Ok(self.public_key.to_vec());
         }
+
         let der: PublicKeyX509Der<'_> = match self.kind.family() {
             TransitKeyFamily::Ed25519 => {
                 let pair = self.ed25519_key_pair()?;
@@ -411,8 +418,8 @@ impl<'k> TransitKeyMaterial<'k> {
                 pair.public_key().as_der().map_err(crypto_failure)?
             }
             TransitKeyFamily::Ec(curve) => {
-                let pair =
-                    EcdsaKeyPair::from_pkcs8(curve.asn1.0, self.key).map_err(crypto_failure)?;
+                let pair = EcdsaKeyPair::from_pkcs8(curve.asn1.signing, self.key)
+                    .map_err(crypto_failure)?;
                 pair.public_key().as_der().map_err(crypto_failure)?
             }
             TransitKeyFamily::Rsa(_) => {
@@ -427,7 +434,7 @@ impl<'k> TransitKeyMaterial<'k> {
         Ok(der.as_ref().to_vec())
     }
 
-    /// For others: PEM, or for Ed25519 and ML-DSA base64. `None`: there is no public key.
+    /// Returns the public key for a response: in base64 for Ed25519 and ML-DSA, and otherwise in PEM. Returns `None` for a type without one.
     pub(super) fn public_key(&self) -> Result<Option<String>, Failure> {
         let raw_len = match self.kind.family() {
             TransitKeyFamily::Aead(_) | TransitKeyFamily::XChaCha | TransitKeyFamily::Hmac => {
@@ -441,7 +448,7 @@ impl<'k> TransitKeyMaterial<'k> {
         let Some(raw_len) = raw_len else {
             return Ok(Some(pem::encode("PUBLIC KEY", &der).to_string()));
         };
-        // The key itself stands last.
+        // The raw key is at the end of the DER.
         let offset = der.len().checked_sub(raw_len);
         let raw = offset
             .and_then(|offset| der.get(offset..))
@@ -450,11 +457,12 @@ impl<'k> TransitKeyMaterial<'k> {
         Ok(Some(BASE64_STANDARD.encode(raw)))
     }
 
-    /// The secret in the form that others take: PEM of the key's own standard, or base64. Empty, if only the public key is known.
+    /// Encodes the secret for `export`: in PEM for ECDSA (SEC 1) and RSA (PKCS#1), and otherwise in base64. Empty if the version has only a public key.
     pub(super) fn encode_for_export(&self) -> Result<Zeroizing<String>, Failure> {
         if !self.has_secret() {
             return Ok(Zeroizing::default());
         }
+
         match self.kind.family() {
             TransitKeyFamily::Ed25519 => {
                 let pair = self.ed25519_key_pair()?;
@@ -463,8 +471,8 @@ impl<'k> TransitKeyMaterial<'k> {
                 Ok(Zeroizing::new(BASE64_STANDARD.encode(&*seed_and_public)))
             }
             TransitKeyFamily::Ec(curve) => {
-                let pair =
-                    EcdsaKeyPair::from_pkcs8(curve.asn1.0, self.key).map_err(crypto_failure)?;
+                let pair = EcdsaKeyPair::from_pkcs8(curve.asn1.signing, self.key)
+                    .map_err(crypto_failure)?;
                 let der: EcPrivateKeyRfc5915Der<'_> =
                     pair.private_key().as_der().map_err(crypto_failure)?;
                 Ok(pem::encode("EC PRIVATE KEY", der.as_ref()))
@@ -480,7 +488,7 @@ impl<'k> TransitKeyMaterial<'k> {
         }
     }
 
-    /// The secret in the form in which it can be `taken` elsewhere.
+    /// Encodes the secret in the format that `import` accepts.
     pub(super) fn encode_for_byok(&self) -> Result<ZeroizingBytes, Failure> {
         match self.kind.family() {
             TransitKeyFamily::Ed25519 => {
@@ -505,8 +513,7 @@ impl<'k> TransitKeyMaterial<'k> {
         }
     }
 
-    /// What both sides come to by Diffie-Hellman, each with its own private key and the other's public one; `None`: that is of another
-    /// curve, or no public key.
+    /// Derives a key of `len` bytes by ECDH and HKDF-SHA256. Returns `None` if `peer_public_key` is malformed or on another curve.
     pub(super) fn derive_ecdh_key(
         &self,
         peer_public_key: &[u8],
@@ -515,10 +522,12 @@ impl<'k> TransitKeyMaterial<'k> {
         let TransitKeyFamily::Ec(curve) = self.kind.family() else {
             return Err(crypto_failure(()));
         };
-        // `id-ecPublicKey`, then a sequence: a curve that is spelt out, not named. The library takes some; RFC 5480 §2.1.1 forbids all.
+
+        // Reject explicit curve parameters: `id-ecPublicKey` followed by a SEQUENCE instead of a curve's OID. The library accepts some, but RFC 5480 §2.1.1 forbids all.
         if memchr::memmem::find(peer_public_key, b"\x2a\x86\x48\xce\x3d\x02\x01\x30").is_some() {
             return Ok(None);
         }
+
         let private_key = agreement::PrivateKey::from_private_key_der(curve.agreement, self.key);
         let private_key = private_key.map_err(crypto_failure)?;
         let peer_public_key = agreement::UnparsedPublicKey::new(curve.agreement, peer_public_key);
@@ -534,17 +543,17 @@ impl<'k> TransitKeyMaterial<'k> {
     }
 }
 
-/// PKCS#1, which PKCS#8 has inside behind 26 bytes: for keys of 2048 bits and more all lengths take three.
+/// Extracts the PKCS#1 key from PKCS#8. The header takes 26 bytes, because for keys of 2048 bits and more every length field takes three.
 pub(super) fn pkcs1_from_pkcs8(pkcs8: &[u8]) -> Result<&[u8], Failure> {
     let pkcs1_der = pkcs8.get(26..).ok_or(()).map_err(crypto_failure)?;
     rsa::KeyPair::from_der(pkcs1_der).map_err(crypto_failure)?;
     Ok(pkcs1_der)
 }
 
-/// Of all ciphers here.
+/// Length of the authentication tag in bytes, the same for all ciphers here.
 const TAG_LEN: usize = 16;
 
-/// Nonce, ciphertext and tag. AES-GCM is an approved service only if the FIPS module generates the nonce.
+/// Returns `nonce | ciphertext | tag`, with a nonce that the library generates. AES-GCM is an approved service only if the FIPS module generates the nonce.
 fn encrypt_with_internal_nonce(
     algorithm: &'static aead::Algorithm,
     key: &[u8],
@@ -572,7 +581,7 @@ impl TransitAead {
         }
     }
 
-    /// Nonce, ciphertext and tag.
+    /// Returns `nonce | ciphertext | tag`.
     fn encrypt(
         &self,
         nonce: &[u8],
@@ -641,22 +650,22 @@ impl hkdf::KeyType for HkdfOutputLen {
     }
 }
 
-/// Bytes that an HMAC key may have.
+/// Allowed lengths of an HMAC key, in bytes.
 pub(super) const HMAC_KEY_SIZES: std::ops::RangeInclusive<usize> = 32..=512;
 
-/// An HMAC by the hash of this name; `None`: there is no such hash.
+/// Computes an HMAC with the named hash. Returns `None` if the name is unknown.
 pub(super) fn compute_hmac(algorithm: &str, key: &[u8], message: &[u8]) -> Option<Vec<u8>> {
     let parts = &[message];
     let by_aws_lc = |algorithm| {
-        let key = fast_hmac::Key::new(algorithm, key);
-        Some(fast_hmac::sign(&key, message).as_ref().to_vec())
+        let key = aws_lc_hmac::Key::new(algorithm, key);
+        Some(aws_lc_hmac::sign(&key, message).as_ref().to_vec())
     };
     match algorithm {
-        "sha1" => by_aws_lc(fast_hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY),
-        "sha2-224" if fips::ENABLED => by_aws_lc(fast_hmac::HMAC_SHA224),
-        "sha2-256" if fips::ENABLED => by_aws_lc(fast_hmac::HMAC_SHA256),
-        "sha2-384" if fips::ENABLED => by_aws_lc(fast_hmac::HMAC_SHA384),
-        "sha2-512" if fips::ENABLED => by_aws_lc(fast_hmac::HMAC_SHA512),
+        "sha1" => by_aws_lc(aws_lc_hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY),
+        "sha2-224" if fips::ENABLED => by_aws_lc(aws_lc_hmac::HMAC_SHA224),
+        "sha2-256" if fips::ENABLED => by_aws_lc(aws_lc_hmac::HMAC_SHA256),
+        "sha2-384" if fips::ENABLED => by_aws_lc(aws_lc_hmac::HMAC_SHA384),
+        "sha2-512" if fips::ENABLED => by_aws_lc(aws_lc_hmac::HMAC_SHA512),
         "sha2-224" => compute_mac_with::<Hmac<Sha224>>(key, parts),
         "sha2-256" => compute_mac_with::<Hmac<Sha256>>(key, parts),
         "sha2-384" => compute_mac_with::<Hmac<Sha384>>(key, parts),

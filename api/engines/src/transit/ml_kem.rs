@@ -1,7 +1,6 @@
-//! Encryption for a public key of ML-KEM: the encapsulated secret is the AES-256-GCM key of one message.
+//! Public-key encryption with ML-KEM: the encapsulated secret is the AES-256-GCM key for one message.
 //!
-//! Bytes of a ciphertext: `encapsulation | nonce 12 | ciphertext | tag 16`. A private key is the expanded decapsulation key, since the
-//! library neither takes nor gives seeds.
+//! A ciphertext is `encapsulation | nonce 12 | ciphertext | tag 16`, with lengths in bytes. A private key is stored as the expanded decapsulation key, because the library neither accepts nor returns seeds.
 //!
 //! Source: FIPS 203 §6.1 and table 3; NIST SP 800-227 (KEM-DEM).
 
@@ -13,10 +12,10 @@ use strongroom_kit::Failure;
 
 use super::crypto::{ZeroizingBytes, crypto_failure};
 
-/// A parameter set.
+/// An ML-KEM parameter set. Lengths are in bytes.
 pub(super) struct MlKemParameterSet {
     algorithm: &'static kem::Algorithm,
-    /// The last arc of its identifier.
+    /// The last arc of its OID.
     oid_arc: u8,
     public_key_len: u16,
     encapsulation_len: usize,
@@ -42,7 +41,7 @@ pub(super) static ML_KEM_1024: MlKemParameterSet = MlKemParameterSet {
 };
 
 impl MlKemParameterSet {
-    /// A new private key.
+    /// Generates a private key.
     pub(super) fn generate(&self) -> Result<ZeroizingBytes, Failure> {
         let key = DecapsulationKey::generate(self.algorithm).map_err(crypto_failure)?;
         Ok(key
@@ -53,7 +52,7 @@ impl MlKemParameterSet {
             .into())
     }
 
-    /// `SubjectPublicKeyInfo` around a bare public key.
+    /// Wraps a raw public key in a `SubjectPublicKeyInfo`.
     pub(super) fn to_spki(&self, raw_key: &[u8]) -> Vec<u8> {
         let parts: [&[u8]; 7] = [
             &[0x30, 0x82],
@@ -81,19 +80,19 @@ impl MlKemParameterSet {
         parts.concat()
     }
 
-    /// `SubjectPublicKeyInfo` of a private key, which holds the public one behind a part that is 32 bytes shorter.
+    /// Returns the `SubjectPublicKeyInfo` of a private key. The private key contains the public key, after a part that is 32 bytes shorter than the public key.
     pub(super) fn spki_from_private_key(&self, private: &[u8]) -> Result<Vec<u8>, Failure> {
         let len = usize::from(self.public_key_len);
         let raw_key = private.get(len - 32..2 * len - 32);
         Ok(self.to_spki(raw_key.ok_or(()).map_err(crypto_failure)?))
     }
 
-    /// The library checks a key only when it uses it.
+    /// Validates a public key by encapsulating to it, because the library checks a key only when it uses it.
     pub(super) fn is_valid_public_key(&self, spki: &[u8]) -> bool {
         self.encapsulate(spki).is_ok()
     }
 
-    /// Whether it recovers a secret that is encapsulated for it.
+    /// Validates a private key by checking that it recovers a secret encapsulated to its public key.
     pub(super) fn is_valid_private_key(&self, private: &[u8]) -> bool {
         let spki = self.spki_from_private_key(private);
         let Ok((encapsulation, expected)) = spki.and_then(|spki| self.encapsulate(&spki)) else {
@@ -105,7 +104,7 @@ impl MlKemParameterSet {
             })
     }
 
-    /// A new secret, and its encapsulation for a public key.
+    /// Generates a shared secret, and returns its encapsulation to the public key along with the secret.
     pub(super) fn encapsulate(
         &self,
         spki: &[u8],
@@ -116,8 +115,7 @@ impl MlKemParameterSet {
         key.encapsulate().map_err(crypto_failure)
     }
 
-    /// The secret of a ciphertext, and what follows its encapsulation. A changed encapsulation gives another secret, and so the error of
-    /// a changed tag.
+    /// Returns the shared secret of a ciphertext, and the bytes after the encapsulation. A modified encapsulation yields a different secret, so decryption fails with the same error as for a modified tag.
     pub(super) fn decapsulate<'s>(
         &self,
         private: &[u8],

@@ -1,26 +1,26 @@
-//! `transit`: encrypts, signs and hashes for programs that never see a key.
+//! The transit secrets engine: encrypts, signs and hashes data for applications that never see the keys.
 //!
-//! | file | |
+//! | File | Contents |
 //! |---|---|
-//! | `crypto.rs`, `manner.rs` | result types of cryptographic operations; options of signatures |
-//! | `kind.rs` | types of keys |
-//! | `material.rs`, `ml_kem.rs`, `rsa_encryption.rs`, `rsa_signatures.rs` | what is computed with them |
-//! | `effort.rs` | which of that runs in the CPU pool |
-//! | `ring.rs` | what is stored, and the versions that a request needs |
-//! | `recent.rs` | Versions of ECDSA keys that were read a moment ago |
-//! | `keys.rs` | named keys: making, rotating, changing, removing |
-//! | `ciphers.rs`, `signatures.rs` | what is done with them |
-//! | `import.rs`, `agreement.rs` | keys that come from elsewhere, or are made with others |
-//! | `export.rs`, `backup.rs` | taking keys out, and back in |
+//! | `crypto.rs`, `signature_options.rs` | result types of cryptographic operations; signature options |
+//! | `key_type.rs` | key types |
+//! | `material.rs`, `ml_kem.rs`, `rsa_encryption.rs`, `rsa_signatures.rs` | cryptographic operations |
+//! | `scheduling.rs` | which operations run on the CPU pool |
+//! | `named_key.rs` | stored keys, and loading the versions that a request needs |
+//! | `version_cache.rs` | short-lived cache of ECDSA key versions |
+//! | `keys.rs` | creating, rotating, configuring and deleting keys |
+//! | `ciphers.rs`, `signatures.rs` | endpoints that use keys |
+//! | `import.rs`, `agreement.rs` | imported keys; keys derived by ECDH |
+//! | `export.rs`, `backup.rs` | export, backup and restore |
 //! | `managed.rs` | keys that stay in an HSM |
-//! | `certificates.rs` | certificates for them |
+//! | `certificates.rs` | CSRs and certificate chains |
 //!
-//! Ciphertexts, signatures and HMACs are Vault's, so those made there are good here: `recorded/transit.json` has some.
+//! Ciphertexts, signatures and HMACs have Vault's formats, so those created by Vault are valid here. `recorded/transit.json` has examples.
 //!
 //! Invariants
-//! - Key material lies behind the HSM's layer, whatever the mount was made with, and apart from the settings.
-//! - What only uses a key runs on every node and writes nothing, unless the key has to be made, or rotated, first.
-//! - A mistake in one item of a batch is that item's; anything else ends the request.
+//! - Key material is seal-wrapped regardless of the mount's options, and is stored separately from the key's settings.
+//! - A request that only uses a key runs on any node and writes nothing, unless the key must first be created or rotated.
+//! - Invalid input in a batch item fails only that item. Any other error fails the whole request.
 
 mod agreement;
 mod backup;
@@ -59,7 +59,6 @@ use zeroize::Zeroizing;
 pub use self::import::transit_wrapping_key;
 use named_key::{TransitCacheConfig, TransitKeyMetadata, TransitKeysConfig};
 
-/// The table.
 pub(super) fn endpoints() -> Endpoints {
     let description =
         "Encrypts, decrypts, signs and verifies data with keys that stay on the server";
@@ -158,7 +157,7 @@ fn crypto_rows() -> impl IntoIterator<Item = Endpoint> {
     ]
 }
 
-/// What a client sent in base64. Vault's text says where it is wrong; line breaks are allowed, as there.
+/// Decodes base64 from a request. As in Vault, line breaks are allowed and the error gives the position of the invalid input.
 fn decode_base64(text: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
     if text.is_empty() {
         return Ok(Zeroizing::default());
@@ -166,19 +165,19 @@ fn decode_base64(text: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
     encoding::base64(text).map_err(|error| Failure::BadRequest(error.to_string()))
 }
 
-/// The same for what is signed or hashed.
+/// Decodes the base64 `input` of a request that signs, verifies or generates an HMAC.
 fn decode_input(text: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
     decode_base64(text)
         .map_err(|error| Failure::BadRequest(format!("unable to decode input as base64: {error}")))
 }
 
-/// The first that says something.
+/// Returns the first non-empty candidate, or else `default`.
 fn first_non_empty<'t>(candidates: &[&'t str], default: &'t str) -> &'t str {
     let non_empty = candidates.iter().find(|text| !text.is_empty());
     non_empty.copied().unwrap_or(default)
 }
 
-/// The status of a batch with an item that cannot be encrypted or decrypted, unless the request names another.
+/// The status of a batch in which an item failed to encrypt or decrypt, unless the request sets `partial_failure_response_code`.
 const BAD_REQUEST: u16 = 400;
 
 /// Results of a batch.
@@ -190,7 +189,7 @@ struct TransitBatchResponse<T> {
 
 /// The successful result for one item.
 trait TransitItemResponse: Serialize + Sized {
-    /// What a failed item has beside its error.
+    /// Returns the fields that the result of a failed item has in addition to its error.
     fn on_error() -> Option<Self> {
         None
     }
@@ -200,7 +199,7 @@ trait TransitItemResponse: Serialize + Sized {
 #[derive(Serialize, JsonSchema)]
 struct TransitBatchResult<T> {
     #[serde(flatten)]
-    done: Option<T>,
+    output: Option<T>,
     /// Error message, if the item failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
@@ -208,7 +207,7 @@ struct TransitBatchResult<T> {
     reference: String,
 }
 
-/// Items with their references, and whether they came as a batch.
+/// The items of a request, each paired with its `reference`. A request without `batch_input` has one item.
 struct TransitItems<I> {
     items: Vec<(I, String)>,
     is_batch: bool,
@@ -247,7 +246,7 @@ impl<I> TransitItems<I> {
         self.items.iter_mut().map(|(item, _)| item)
     }
 
-    /// As [`TransitItems::process`] for work in an HSM: one item after the other, so that a batch leaves its sessions to others, too.
+    /// Like [`TransitItems::process`], for operations in an HSM. Items run one at a time, so that a batch leaves HSM sessions free for other requests.
     async fn process_sequentially<
         T: TransitItemResponse,
         F: Future<Output = Result<T, Failure>>,
@@ -267,7 +266,9 @@ impl<I> TransitItems<I> {
         TransitItems { items, is_batch }.process(partial_failure_status, |result| result)
     }
 
-    /// Does it with each. `partly`: the status when some items of a batch have failed; it is 400 when all have. `None`: always 200.
+    /// Applies `operation` to each item, and builds the response.
+    ///
+    /// A batch gets `partial_failure_status` if some of its items fail, and 400 if all do. With `None`, its status is always 200.
     fn process<T: TransitItemResponse>(
         self,
         partial_failure_status: Option<u16>,
@@ -282,11 +283,12 @@ impl<I> TransitItems<I> {
                 Err(other) => return Err(other),
             };
             results.push(TransitBatchResult {
-                done: output,
+                output,
                 error,
                 reference,
             });
         }
+
         let failed_count = results
             .iter()
             .filter(|result| result.error.is_some())
@@ -298,6 +300,7 @@ impl<I> TransitItems<I> {
             }
             _ => partial_failure_status,
         };
+
         let response = Response::from_data(&TransitBatchResponse {
             batch_results: results,
         })?;

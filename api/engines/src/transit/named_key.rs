@@ -1,9 +1,9 @@
-//! A named key as it is stored, and what one request needs of it.
+//! The stored form of a named key, and the versions of it that a request loads.
 //!
 //! Invariants
-//! - The secrets of each version are a value of their own, behind the HSM's layer; the settings say which versions there are.
-//! - No version is written without the settings: `recent.rs` relies on that.
-//! - A key is rotated when it is time and it is used: no clock has to be watched, and every node sees the same.
+//! - The secrets of each version are a separate, seal-wrapped record. The key's metadata lists the versions.
+//! - A version is never written without the metadata; `version_cache.rs` relies on that.
+//! - A key is rotated on its first use after the rotation is due, so no timer is needed and all nodes agree.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,37 +49,37 @@ impl StoredRecord for TransitCacheConfig {
     const FOLDER: &str = "config/cache";
 }
 
-/// A named key without its secrets. Versions count from 1.
+/// A named key without its secrets. Versions are numbered from 1.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct TransitKeyMetadata {
     pub(super) kind: TransitKeyType,
-    /// Bytes, of an HMAC key.
+    /// Size of an HMAC key, in bytes.
     pub(super) key_size: u32,
     pub(super) derived: bool,
     pub(super) derivation: TransitKdf,
     pub(super) convergent: bool,
-    /// Whether its latest version comes from elsewhere.
+    /// Whether the latest version was imported.
     pub(super) imported: bool,
-    /// Whether there may be versions made here beside imported ones.
+    /// Whether an imported key may be rotated, which generates a version on this server.
     pub(super) allow_rotation: bool,
     pub(super) exportable: bool,
     pub(super) allow_plaintext_backup: bool,
     pub(super) deletion_allowed: bool,
     pub(super) soft_deleted: bool,
-    /// 0: never.
+    /// 0 disables automatic rotation.
     pub(super) auto_rotate_period: Seconds,
-    /// Older ones are gone; 0: none is.
+    /// Versions below this one were trimmed. 0 if the key was never trimmed.
     pub(super) min_available_version: u32,
     pub(super) min_decryption_version: u32,
-    /// 0: the latest, unless a request wants another.
+    /// Oldest version that a request may select for encryption or signing. 0 sets no minimum.
     pub(super) min_encryption_version: u32,
-    /// When each version was made, in milliseconds.
+    /// The available versions, each with its creation time in milliseconds since the Unix epoch.
     pub(super) made: BTreeMap<u32, u64>,
-    /// For the type `managed_key`: the id of each version's.
+    /// For the type `managed_key`: the ID of each version's managed key.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) managed: BTreeMap<u32, String>,
-    /// It was created as `ml-dsa` with a `parameter_set`, and reads back so: Terraform would replace a key whose type differs.
+    /// The key was created as `ml-dsa` with a `parameter_set`, and is reported that way, because Terraform would replace a key whose type differs.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_parameter_set: bool,
 }
@@ -88,23 +88,23 @@ impl StoredRecord for TransitKeyMetadata {
     const FOLDER: &str = "policy";
 }
 
-/// The secrets of one version, in base64, and what belongs to them.
+/// One stored version of a key. Key material is in base64.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct TransitVersionRecord {
-    /// Empty: only the public key is known.
+    /// The secret or private key. Empty if the version has only a public key.
     pub(super) key: Secret,
-    /// What HMACs are made by, unless the key is for nothing else.
+    /// The key for HMACs. Keys of type `hmac` use `key` instead.
     pub(super) hmac_key: Secret,
-    /// `SubjectPublicKeyInfo`, if that is all there is.
+    /// `SubjectPublicKeyInfo`, if the version has no private key.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) public: String,
-    /// For the public key, in PEM; the leaf first.
+    /// The certificate chain of the public key, in PEM, leaf first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) certificates: Vec<String>,
 }
 
-/// The same, ready for use.
+/// A [`TransitVersionRecord`] with its key material decoded.
 struct DecodedTransitVersion {
     key: ZeroizingBytes,
     hmac_key: ZeroizingBytes,
@@ -121,14 +121,15 @@ impl StoredRecord for TransitVersionRecord {
     const WRAPPED: bool = true;
 }
 
-pub(super) const MISSING_CONTEXT_MESSAGE: &str = "missing 'context': this key is derived, so every request must give the context to derive it for";
+pub(super) const MISSING_CONTEXT_MESSAGE: &str = "missing 'context': this key is derived, so \
+    every request must give the context to derive it for";
 
 fn version_path(name: &str, version: u32) -> String {
     format!("{name}/{version}")
 }
 
 impl TransitKeyMetadata {
-    /// Its type as it was requested.
+    /// Returns the type name with which the key was created.
     pub(super) fn type_name(&self) -> &'static str {
         if self.has_parameter_set {
             ML_DSA
@@ -137,16 +138,20 @@ impl TransitKeyMetadata {
         }
     }
 
-    /// What goes with the type `ml-dsa`.
+    /// Returns the parameter set of a key that was created with the type name `ml-dsa`.
     pub(super) fn parameter_set(&self) -> Option<&'static str> {
-        self.kind.parameter_set().filter(|_| self.has_parameter_set)
+        if self.has_parameter_set {
+            self.kind.parameter_set()
+        } else {
+            None
+        }
     }
 
     pub(super) fn latest_version(&self) -> u32 {
         self.made.keys().next_back().copied().unwrap_or_default()
     }
 
-    /// The `fips` build adds no version to a key that is not approved.
+    /// In the `fips` build, rejects a key that is not approved, so that no version is added to it.
     pub(super) fn check_fips_approved(&self) -> Result<(), Failure> {
         if !self.kind.is_fips_approved() {
             fips::reject_unapproved(&format!("the key type {}", self.kind.name()))?;
@@ -157,7 +162,7 @@ impl TransitKeyMetadata {
         Ok(())
     }
 
-    /// Makes its next version. Stores both.
+    /// Generates the next version, and stores it with the metadata.
     pub(super) async fn rotate(&mut self, cx: Cx<'_>, name: &str) -> Result<(), Failure> {
         let size = usize::try_from(self.key_size).unwrap_or_default();
         let key = material::generate_key(self.kind, size).await?;
@@ -165,7 +170,7 @@ impl TransitKeyMetadata {
         self.add_version(cx, name, encode_base64(&key), String::new())
     }
 
-    /// Adds a version of this secret, or of this public key. Stores both.
+    /// Adds a version with this secret or, if that is empty, this public key. Stores it with the metadata.
     pub(super) fn add_version(
         &mut self,
         cx: Cx<'_>,
@@ -186,14 +191,14 @@ impl TransitKeyMetadata {
         self.store_with_versions(cx.store, name, [(number, &version)])
     }
 
-    /// Removes a version's secrets.
+    /// Removes a version's record, and its entries in `self`. The caller stores or removes the metadata.
     pub(super) fn remove_version(&mut self, store: &Transaction<'_>, name: &str, version: u32) {
         self.made.remove(&version);
         self.managed.remove(&version);
         store.remove::<TransitVersionRecord>(&version_path(name, version));
     }
 
-    /// A version's secrets.
+    /// Loads the record of a version, which must exist.
     pub(super) async fn load_version(
         store: &Transaction<'_>,
         name: &str,
@@ -205,7 +210,7 @@ impl TransitKeyMetadata {
         stored.ok_or_else(missing_version_error)
     }
 
-    /// Stores the key, and these versions of it by their numbers.
+    /// Stores the metadata and the given versions, which are paired with their numbers.
     pub(super) fn store_with_versions<'v>(
         &self,
         store: &Transaction<'_>,
@@ -218,7 +223,7 @@ impl TransitKeyMetadata {
         store.put(name, self)
     }
 
-    /// The version to encrypt or sign with; 0: nobody said which.
+    /// Returns the version to encrypt or sign with. A `requested` version of 0 selects the latest.
     pub(super) fn resolve_version(&self, requested: i64, operation: &str) -> Result<u32, Failure> {
         let reject = |reason: &str| {
             let text = format!("requested version for {operation} is {reason}");
@@ -238,7 +243,7 @@ impl TransitKeyMetadata {
         }
     }
 
-    /// `vault:vN:…` as a version that may be used, and what follows.
+    /// Splits `vault:vN:…` into the version and the rest, and checks that the version may decrypt or verify. `label` names the value in errors.
     pub(super) fn parse_versioned<'t>(
         &self,
         text: &'t str,
@@ -252,7 +257,8 @@ impl TransitKeyMetadata {
         let version: u32 = version
             .parse()
             .map_err(|_| invalid("version number could not be decoded"))?;
-        // What Vault wrote before it counted from 1.
+
+        // Early Vault releases wrote version 0 for what is now version 1.
         let version = version.max(1);
         if version > self.latest_version() {
             return Err(invalid("version is too new"));
@@ -271,20 +277,33 @@ pub(super) fn encode_base64(bytes: &[u8]) -> Secret {
     BASE64_STANDARD.encode(bytes).into()
 }
 
-/// The automatic rotation of an RSA key, by its name and the time of its latest version. Meanwhile, other requests use that version
-/// instead of each generating a key of their own.
-struct RsaRotationGuard((String, u64));
+/// Identifies an automatic rotation by the key's name and the creation time of its latest version.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct RsaRotationId {
+    key_name: String,
+    created_ms: u64,
+}
 
-static RSA_ROTATIONS_IN_FLIGHT: Mutex<BTreeSet<(String, u64)>> = Mutex::new(BTreeSet::new());
+/// Marks the automatic rotation of an RSA key as in flight. Meanwhile, other requests use the latest version instead of each generating a key of their own.
+struct RsaRotationGuard(RsaRotationId);
+
+static RSA_ROTATIONS_IN_FLIGHT: Mutex<BTreeSet<RsaRotationId>> = Mutex::new(BTreeSet::new());
 
 impl RsaRotationGuard {
-    /// `None` if it is in progress already.
+    /// Returns `None` if this rotation is already in flight.
     fn try_begin(name: &str, created_ms: u64) -> Option<Self> {
-        let id = (name.to_owned(), created_ms);
+        let id = RsaRotationId {
+            key_name: name.to_owned(),
+            created_ms,
+        };
         let mut rotations = RSA_ROTATIONS_IN_FLIGHT
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        rotations.insert(id.clone()).then(|| Self(id))
+        if rotations.insert(id.clone()) {
+            Some(Self(id))
+        } else {
+            None
+        }
     }
 }
 
@@ -297,17 +316,17 @@ impl Drop for RsaRotationGuard {
     }
 }
 
-/// A named key and those of its versions that a request needs.
+/// A named key with the versions that a request has loaded.
 #[derive(Clone)]
 pub(super) struct LoadedTransitKey {
     pub(super) metadata: Arc<TransitKeyMetadata>,
-    /// Whether later requests get this very `key`, and the mount allows caching: only then are its versions kept.
+    /// Whether versions may be cached: later requests share this same `metadata` allocation, and the mount allows caching.
     is_cacheable: bool,
     versions: BTreeMap<u32, Arc<DecodedTransitVersion>>,
 }
 
 impl LoadedTransitKey {
-    /// `None`: there is no such key.
+    /// Loads a key without any versions. Returns `None` if it does not exist, and fails if it is soft-deleted.
     pub(super) async fn find(cx: Cx<'_>, name: &str) -> Result<Option<Self>, Failure> {
         let Some(key) = cx.store.get_cached::<TransitKeyMetadata>(name).await? else {
             return Ok(None);
@@ -322,7 +341,7 @@ impl LoadedTransitKey {
         }))
     }
 
-    /// The same for who makes something new by it: a key whose time has come is rotated first.
+    /// Like [`Self::find`], but first rotates a key whose rotation is due. For operations that produce a ciphertext, signature or HMAC.
     pub(super) async fn find_and_auto_rotate(
         cx: Cx<'_>,
         name: &str,
@@ -330,26 +349,29 @@ impl LoadedTransitKey {
         let Some(mut loaded_key) = Self::find(cx, name).await? else {
             return Ok(None);
         };
+
         let key = &loaded_key.metadata;
         let created_ms = key.made.values().next_back().copied().unwrap_or_default();
         let period_ms = key.auto_rotate_period.0.saturating_mul(1000);
         let may_rotate = (!key.imported || key.allow_rotation) && !cx.store.is_import_rehearsal();
         let is_due = period_ms > 0 && cx.request.now_ms >= created_ms.saturating_add(period_ms);
+
         // A key that this build may not rotate stays usable.
         if is_due && may_rotate && key.check_fips_approved().is_ok() {
-            let guard = key
-                .kind
-                .is_rsa()
-                .then(|| RsaRotationGuard::try_begin(name, created_ms));
-            if matches!(guard, Some(None)) {
-                return Ok(Some(loaded_key));
-            }
+            let _guard = if key.kind.is_rsa() {
+                let Some(guard) = RsaRotationGuard::try_begin(name, created_ms) else {
+                    return Ok(Some(loaded_key));
+                };
+                Some(guard)
+            } else {
+                None
+            };
             Box::pin(Arc::make_mut(&mut loaded_key.metadata).rotate(cx, name)).await?;
         }
         Ok(Some(loaded_key))
     }
 
-    /// Reads those versions, each once; numbers that there are not are passed over.
+    /// Loads the requested versions, each once. Versions that do not exist are skipped.
     pub(super) async fn load_versions(
         &mut self,
         cx: Cx<'_>,
@@ -360,12 +382,14 @@ impl LoadedTransitKey {
             if !self.metadata.made.contains_key(&version) || self.versions.contains_key(&version) {
                 continue;
             }
+
             let uses_cache =
                 self.is_cacheable && matches!(self.metadata.kind.family(), TransitKeyFamily::Ec(_));
             if uses_cache && let Some(decoded) = ECDSA_VERSION_CACHE.get(&self.metadata, version) {
                 self.versions.insert(version, decoded);
                 continue;
             }
+
             let stored = TransitKeyMetadata::load_version(cx.store, name, version).await?;
             let decoded = Arc::new(DecodedTransitVersion {
                 key: decode_base64(stored.key.reveal())?,
@@ -382,7 +406,7 @@ impl LoadedTransitKey {
         Ok(())
     }
 
-    /// A version that was loaded, for this context.
+    /// Returns the material of a loaded version, set up to derive a key for `context` if the key is derived.
     pub(super) fn material_for_context<'m>(
         &'m self,
         version: u32,
@@ -398,7 +422,7 @@ impl LoadedTransitKey {
         })
     }
 
-    /// A version that was loaded, as it is: what others are derived from, if that is what it is for.
+    /// Returns the material of a loaded version without derivation. For a derived key, this is the secret from which keys are derived.
     pub(super) fn base_material(&self, version: u32) -> Result<TransitKeyMaterial<'_>, Failure> {
         let decoded = self
             .versions
@@ -416,7 +440,7 @@ impl LoadedTransitKey {
         })
     }
 
-    /// The certificates of a version that was loaded, in PEM.
+    /// Returns the certificate chain of a loaded version, in PEM.
     pub(super) fn certificates(&self, version: u32) -> Result<&[String], Failure> {
         let decoded = self
             .versions
@@ -425,7 +449,7 @@ impl LoadedTransitKey {
         Ok(&decoded.certificates)
     }
 
-    /// What a version makes HMACs by.
+    /// Returns the key with which a loaded version computes HMACs.
     pub(super) fn hmac_key(&self, version: u32) -> Result<&[u8], Failure> {
         self.metadata.check_not_managed()?;
         let DecodedTransitVersion { key, hmac_key, .. } = &**self

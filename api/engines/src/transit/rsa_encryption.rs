@@ -20,7 +20,7 @@ pub(super) enum RsaEncryptionPadding {
     Pkcs1v15,
 }
 
-/// Encrypts for a `SubjectPublicKeyInfo`.
+/// Encrypts `plaintext` with a public key given as `SubjectPublicKeyInfo`.
 pub(super) fn encrypt(
     public: &[u8],
     plaintext: &[u8],
@@ -35,6 +35,7 @@ pub(super) fn encrypt(
         }
         Ok(())
     };
+
     let mut out = vec![0; key.key_size_bytes()];
     let ciphertext = match padding {
         RsaEncryptionPadding::Oaep => {
@@ -53,8 +54,7 @@ pub(super) fn encrypt(
 
 /// Decrypts with a key in PKCS #8. Every invalid ciphertext gives the same error.
 ///
-/// OAEP is accepted whatever `padding` says: version 0.1.0 used it for requests that named PKCS #1 v1.5, and their senders name that again
-/// to decrypt. It is tried first, because about one OAEP block in 400 is valid in PKCS #1 v1.5 as well.
+/// OAEP is accepted regardless of `padding`: version 0.1.0 used it for requests that named PKCS #1 v1.5, and those clients name PKCS #1 v1.5 again to decrypt. OAEP is tried first, because about one OAEP block in 400 is also valid in PKCS #1 v1.5.
 pub(super) fn decrypt(
     private: &[u8],
     ciphertext: &[u8],

@@ -1,15 +1,12 @@
-//! RSA signatures, with every hash that Vault takes for them.
+//! RSA signatures, with every hash that Vault accepts for them.
 //!
-//! What the library that everything else is built on can sign, it signs. Its list of hashes is short, so the rest is done by another one, which
-//! also verifies: that takes no secret, and can tell how long a salt is. The `fips` build verifies in the module where it can.
+//! aws-lc-rs signs whatever it supports. It has few hashes, so the `rsa` crate signs the rest. That crate also verifies, because verification involves no secret and the crate can detect the salt length. The `fips` build verifies in the FIPS module where it can.
 
 use aws_lc_rs::{
-    digest::{self, Digest},
+    digest,
     rand::SystemRandom,
     rsa::KeyPair,
-    signature::{
-        self as s, RsaParameters, RsaPssSaltLength, RsaSignatureEncoding, UnparsedPublicKey,
-    },
+    signature::{self, RsaParameters, RsaPssSaltLength, RsaSignatureEncoding, UnparsedPublicKey},
 };
 use rsa::{
     Pkcs1v15Sign, PrivateKey, Pss, PublicKey,
@@ -19,7 +16,7 @@ use rsa::{
 use sha1::Sha1;
 use sha2::{
     Sha224, Sha256, Sha384, Sha512,
-    digest::{Digest as Hash, FixedOutputReset, const_oid::AssociatedOid},
+    digest::{Digest, FixedOutputReset, const_oid::AssociatedOid},
 };
 use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
 use strongroom_kit::{Failure, fips};
@@ -29,7 +26,7 @@ use super::{
     signature_options::{PssSaltLength, TransitSignatureOptions},
 };
 
-/// A hash that the first library signs.
+/// The aws-lc-rs algorithms for one hash.
 struct AwsLcRsaAlgorithms {
     hash_name: &'static str,
     hash: &'static digest::Algorithm,
@@ -37,7 +34,7 @@ struct AwsLcRsaAlgorithms {
     pss: &'static RsaSignatureEncoding,
     pss_max_salt: &'static RsaSignatureEncoding,
     pkcs1_verification: &'static RsaParameters,
-    /// With a salt as long as the hash.
+    /// Requires a salt as long as the hash.
     pss_verification: &'static RsaParameters,
 }
 
@@ -47,46 +44,46 @@ static AWS_LC_ALGORITHMS: [AwsLcRsaAlgorithms; 3] = [
     AwsLcRsaAlgorithms {
         hash_name: "sha2-256",
         hash: &digest::SHA256,
-        pkcs1: &s::RSA_PKCS1_SHA256,
-        pss: &s::RSA_PSS_SHA256,
-        pss_max_salt: &s::RSA_PSS_SHA256.with_pss_salt_length(MAX_SALT),
-        pkcs1_verification: &s::RSA_PKCS1_2048_8192_SHA256,
-        pss_verification: &s::RSA_PSS_2048_8192_SHA256,
+        pkcs1: &signature::RSA_PKCS1_SHA256,
+        pss: &signature::RSA_PSS_SHA256,
+        pss_max_salt: &signature::RSA_PSS_SHA256.with_pss_salt_length(MAX_SALT),
+        pkcs1_verification: &signature::RSA_PKCS1_2048_8192_SHA256,
+        pss_verification: &signature::RSA_PSS_2048_8192_SHA256,
     },
     AwsLcRsaAlgorithms {
         hash_name: "sha2-384",
         hash: &digest::SHA384,
-        pkcs1: &s::RSA_PKCS1_SHA384,
-        pss: &s::RSA_PSS_SHA384,
-        pss_max_salt: &s::RSA_PSS_SHA384.with_pss_salt_length(MAX_SALT),
-        pkcs1_verification: &s::RSA_PKCS1_2048_8192_SHA384,
-        pss_verification: &s::RSA_PSS_2048_8192_SHA384,
+        pkcs1: &signature::RSA_PKCS1_SHA384,
+        pss: &signature::RSA_PSS_SHA384,
+        pss_max_salt: &signature::RSA_PSS_SHA384.with_pss_salt_length(MAX_SALT),
+        pkcs1_verification: &signature::RSA_PKCS1_2048_8192_SHA384,
+        pss_verification: &signature::RSA_PSS_2048_8192_SHA384,
     },
     AwsLcRsaAlgorithms {
         hash_name: "sha2-512",
         hash: &digest::SHA512,
-        pkcs1: &s::RSA_PKCS1_SHA512,
-        pss: &s::RSA_PSS_SHA512,
-        pss_max_salt: &s::RSA_PSS_SHA512.with_pss_salt_length(MAX_SALT),
-        pkcs1_verification: &s::RSA_PKCS1_2048_8192_SHA512,
-        pss_verification: &s::RSA_PSS_2048_8192_SHA512,
+        pkcs1: &signature::RSA_PKCS1_SHA512,
+        pss: &signature::RSA_PSS_SHA512,
+        pss_max_salt: &signature::RSA_PSS_SHA512.with_pss_salt_length(MAX_SALT),
+        pkcs1_verification: &signature::RSA_PKCS1_2048_8192_SHA512,
+        pss_verification: &signature::RSA_PSS_2048_8192_SHA512,
     },
 ];
 
-/// Does it with the hash that `manner` names; without any for `none`.
+/// Calls `$function` with the hash that `$options` names as its type parameter. For the hash `none`, evaluates `$without_hash` instead.
 macro_rules! with_hash {
-    ($manner:expr, $do:ident($($with:expr),*), $plain:expr) => {
-        match $manner.hash.as_str() {
-            "none" => $plain,
-            "sha1" => $do::<Sha1>($($with),*),
-            "sha2-224" => $do::<Sha224>($($with),*),
-            "sha2-256" => $do::<Sha256>($($with),*),
-            "sha2-384" => $do::<Sha384>($($with),*),
-            "sha2-512" => $do::<Sha512>($($with),*),
-            "sha3-224" => $do::<Sha3_224>($($with),*),
-            "sha3-256" => $do::<Sha3_256>($($with),*),
-            "sha3-384" => $do::<Sha3_384>($($with),*),
-            "sha3-512" => $do::<Sha3_512>($($with),*),
+    ($options:expr, $function:ident($($arg:expr),*), $without_hash:expr) => {
+        match $options.hash.as_str() {
+            "none" => $without_hash,
+            "sha1" => $function::<Sha1>($($arg),*),
+            "sha2-224" => $function::<Sha224>($($arg),*),
+            "sha2-256" => $function::<Sha256>($($arg),*),
+            "sha2-384" => $function::<Sha384>($($arg),*),
+            "sha2-512" => $function::<Sha512>($($arg),*),
+            "sha3-224" => $function::<Sha3_224>($($arg),*),
+            "sha3-256" => $function::<Sha3_256>($($arg),*),
+            "sha3-384" => $function::<Sha3_384>($($arg),*),
+            "sha3-512" => $function::<Sha3_512>($($arg),*),
             other => return Err(Failure::BadRequest(format!("invalid hash algorithm {other:?}"))),
         }
     };
@@ -110,14 +107,17 @@ pub(super) fn sign(
     });
     let invalid_input = || {
         Failure::bad_request(
-            "salt_length is too large for this key, or the prehashed input has the wrong length for the hash algorithm",
+            "salt_length is too large for this key, or the prehashed input has the wrong length \
+             for the hash algorithm",
         )
     };
+
     if let Some((algorithm, encoding)) = encoding {
-        let hash = Digest::import_less_safe(hash, algorithm).map_err(|_| invalid_input())?;
+        let hash =
+            digest::Digest::import_less_safe(hash, algorithm).map_err(|_| invalid_input())?;
         let pair = KeyPair::from_pkcs8(key).map_err(crypto_failure)?;
         let mut signature = vec![0; pair.public_modulus_len()];
-        // An approved service only if the module does the hashing too.
+        // Signing is an approved service only if the FIPS module also hashes the message.
         let signed = if fips::ENABLED && !options.prehashed {
             pair.sign(encoding, &SystemRandom::new(), message, &mut signature)
         } else {
@@ -126,13 +126,15 @@ pub(super) fn sign(
         signed.map_err(crypto_failure)?;
         return Ok(signature);
     }
+
+    // aws-lc-rs does not support this hash or salt length.
     let key = PrivateKey::from_pkcs8_der(key).map_err(crypto_failure)?;
     let sign_unprefixed = || key.sign(Pkcs1v15Sign::new_unprefixed(), hash);
     let signed = with_hash!(options, sign_with(&key, hash, options), sign_unprefixed());
     signed.map_err(|_| invalid_input())
 }
 
-fn sign_with<D: Hash + FixedOutputReset + AssociatedOid>(
+fn sign_with<D: Digest + FixedOutputReset + AssociatedOid>(
     key: &PrivateKey,
     hash: &[u8],
     options: &TransitSignatureOptions,
@@ -140,7 +142,7 @@ fn sign_with<D: Hash + FixedOutputReset + AssociatedOid>(
     if options.pkcs1 {
         return key.sign(Pkcs1v15Sign::new::<D>(), hash);
     }
-    let len = <D as Hash>::output_size();
+    let len = <D as Digest>::output_size();
     let salt = match options.salt_length {
         PssSaltLength::Auto => key.size().saturating_sub(len + 2),
         PssSaltLength::HashLength => len,
@@ -149,7 +151,7 @@ fn sign_with<D: Hash + FixedOutputReset + AssociatedOid>(
     key.sign(Pss::<D>::new_with_salt(salt), hash)
 }
 
-/// Whether `signature` is of `message`, by a key in `SubjectPublicKeyInfo`.
+/// Whether `signature` is valid for `message`. `key` is a `SubjectPublicKeyInfo`.
 pub(super) fn verify(
     key: &[u8],
     message: &[u8],
@@ -172,7 +174,7 @@ pub(super) fn verify(
     Ok(verified.is_ok())
 }
 
-/// `None`: the module cannot decide it.
+/// Verifies in the FIPS module. Returns `None` if the module cannot decide whether the signature is valid.
 fn verify_in_fips_module(
     key: &[u8],
     message: &[u8],
@@ -185,7 +187,7 @@ fn verify_in_fips_module(
     let verify = |parameters: &'static RsaParameters| {
         let key = UnparsedPublicKey::new(parameters, key);
         if options.prehashed {
-            Digest::import_less_safe(message, algorithms.hash)
+            digest::Digest::import_less_safe(message, algorithms.hash)
                 .is_ok_and(|hash| key.verify_digest(&hash, signature).is_ok())
         } else {
             key.verify(message, signature).is_ok()
@@ -194,13 +196,13 @@ fn verify_in_fips_module(
     match (options.pkcs1, options.salt_length) {
         (true, _) => Some(verify(algorithms.pkcs1_verification)),
         (false, PssSaltLength::HashLength) => Some(verify(algorithms.pss_verification)),
-        // The salt may have another length.
+        // A failure proves nothing, because the salt may have another length.
         (false, PssSaltLength::Auto) => verify(algorithms.pss_verification).then_some(true),
         (false, PssSaltLength::Bytes(_)) => None,
     }
 }
 
-fn verify_with<D: Hash + FixedOutputReset + AssociatedOid>(
+fn verify_with<D: Digest + FixedOutputReset + AssociatedOid>(
     key: &PublicKey,
     hash: &[u8],
     signature: &[u8],
@@ -211,7 +213,7 @@ fn verify_with<D: Hash + FixedOutputReset + AssociatedOid>(
     }
     let salt_len = match options.salt_length {
         PssSaltLength::Auto => None,
-        PssSaltLength::HashLength => Some(<D as Hash>::output_size()),
+        PssSaltLength::HashLength => Some(<D as Digest>::output_size()),
         PssSaltLength::Bytes(bytes) => Some(bytes),
     };
     let scheme = Pss {

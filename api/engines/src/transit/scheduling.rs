@@ -1,4 +1,4 @@
-//! Which work with a key runs inline, and which in the CPU pool.
+//! Decides whether operations with a key run inline or on the CPU pool.
 
 use strongroom_kit::{
     Failure, Response,
@@ -9,14 +9,14 @@ use super::{
     TransitItemResponse, TransitItems, key_type::TransitKeyType, named_key::LoadedTransitKey,
 };
 
-/// An item of a request.
+/// A request item whose size determines where it is processed.
 pub(super) trait TransitItemSize: Send + 'static {
-    /// Bytes of input.
+    /// Returns the size of the item's input, in bytes.
     fn input_len(&self) -> usize;
 }
 
 impl TransitKeyType {
-    /// Whether so many operations with such a key are worth the switch to another thread.
+    /// Whether this many operations with a key of this type justify switching to another thread.
     pub(super) fn needs_cpu_pool(self, operations: usize) -> bool {
         let max_inline = match self {
             Self::Aes128 | Self::Aes256 | Self::ChaCha20 | Self::XChaCha20 | Self::Hmac => 64,
@@ -35,7 +35,7 @@ impl TransitKeyType {
 }
 
 impl LoadedTransitKey {
-    /// Runs one operation.
+    /// Runs one operation, on the CPU pool if the key type is slow.
     pub(super) async fn run_operation<T: Send + 'static>(
         self,
         operation: impl FnOnce(&Self) -> Result<T, Failure> + Send + 'static,
@@ -46,7 +46,7 @@ impl LoadedTransitKey {
         .await?
     }
 
-    /// Runs `work` for each of these versions, which must be loaded.
+    /// Runs `operation` for each of `versions`, which must be loaded.
     pub(super) async fn map_versions<T: Send + 'static>(
         &self,
         versions: Vec<u32>,
@@ -61,7 +61,7 @@ impl LoadedTransitKey {
         }
     }
 
-    /// As [`TransitItems::answer`]. A heavy batch takes turns with other work.
+    /// Like [`TransitItems::process`], but moves expensive work to the CPU pool, where a batch takes turns with other work.
     pub(super) async fn process_items<
         I: TransitItemSize,
         T: TransitItemResponse + Send + 'static,
@@ -77,7 +77,7 @@ impl LoadedTransitKey {
         if !needs_cpu_pool {
             items.process(partial_failure_status, operation)
         } else if items.len() == 1 {
-            // In a queue of its own, which batches do not lengthen.
+            // Single items have their own queue, so they do not wait behind batches.
             Box::pin(run_on_cpu_pool(move || {
                 items.process(partial_failure_status, operation)
             }))

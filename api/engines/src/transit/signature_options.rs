@@ -3,28 +3,29 @@
 use aws_lc_rs::digest;
 use strongroom_kit::{Failure, tools};
 
-/// How long the salt of PSS is.
+/// The salt length for RSA-PSS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PssSaltLength {
-    /// As long as can be. When verifying: as it is.
+    /// The maximum when signing, and detected when verifying.
     Auto,
-    /// As the hash.
+    /// The length of the hash.
     HashLength,
-    /// So many bytes.
+    /// An explicit length in bytes.
     Bytes(usize),
 }
 
-/// How a signature is made.
+/// The options with which a signature is created or verified.
 #[derive(Clone, Debug)]
 pub(super) struct TransitSignatureOptions {
     /// Name of the hash.
     pub(super) hash: String,
-    /// What is signed is a hash already.
+    /// The input is already a digest.
     pub(super) prehashed: bool,
     /// RSA: PKCS#1 v1.5 instead of PSS.
     pub(super) pkcs1: bool,
-    /// RSA with PSS.
+    /// Applies only to RSA with PSS.
     pub(super) salt_length: PssSaltLength,
+    /// Encodes the signature as in JWS: fixed-width ECDSA values instead of DER, and base64url.
     pub(super) jws: bool,
 }
 
@@ -38,7 +39,7 @@ impl TransitSignatureOptions {
     }
 }
 
-/// SHA-1 is good enough for what old clients verify, and for nothing else: `hash/…` has none.
+/// Hashes `message` for a signature. SHA-1 is allowed only for signatures that legacy clients verify, so `hash/…` does not offer it.
 fn compute_digest(algorithm: &str, message: &[u8]) -> Option<Vec<u8>> {
     if algorithm == "sha1" {
         let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, message);

@@ -1,4 +1,4 @@
-//! `sign`, `verify` and `hmac`.
+//! The endpoints `sign`, `verify` and `hmac`.
 
 use aws_lc_rs::constant_time;
 use base64::{
@@ -22,7 +22,7 @@ use super::{
     signature_options::{PssSaltLength, TransitSignatureOptions},
 };
 
-/// Longest salt: of a key with 4096 bits.
+/// Maximum PSS salt length, which is that of a 4096-bit key.
 const MAX_SALT_BYTES: usize = 478;
 
 /// A batch item to sign, verify or generate an HMAC for.
@@ -71,7 +71,10 @@ pub(super) struct TransitSignatureRequest {
     /// Hash algorithm. Ignored for Ed25519 and ML-DSA signatures. `none` requires `prehashed` and the signature algorithm `pkcs1v15`. Use
     /// `sha1` only for legacy systems.
     #[schemars(extend(
-        "enum" = ["sha1", "sha2-224", "sha2-256", "sha2-384", "sha2-512", "sha3-224", "sha3-256", "sha3-384", "sha3-512", "none"],
+        "enum" = [
+            "sha1", "sha2-224", "sha2-256", "sha2-384", "sha2-512", "sha3-224", "sha3-256",
+            "sha3-384", "sha3-512", "none"
+        ],
         "default" = "sha2-256"
     ))]
     hash_algorithm: String,
@@ -107,7 +110,9 @@ impl TransitSignatureRequest {
         let hash = self.hash_name();
         if !matches!(hash, "sha2-256" | "none") && compute_hmac(hash, &[0], &[]).is_none() {
             return Err(Failure::BadRequest(if hash == "mldsa-mu" {
-                "the hash algorithm mldsa-mu (external mu) is not supported: send the message itself".to_owned()
+                "the hash algorithm mldsa-mu (external mu) is not supported: send the message \
+                 itself"
+                    .to_owned()
             } else {
                 format!("invalid hash algorithm {hash:?}")
             }));
@@ -117,9 +122,11 @@ impl TransitSignatureRequest {
             && !(self.prehashed && self.signature_algorithm == "pkcs1v15")
         {
             return Err(Failure::bad_request(
-                "hash_algorithm=none works only with prehashed=true and signature_algorithm=pkcs1v15",
+                "hash_algorithm=none works only with prehashed=true and \
+                 signature_algorithm=pkcs1v15",
             ));
         }
+
         let pkcs1 = match self.signature_algorithm.as_str() {
             "" | "pss" => false,
             "pkcs1v15" => true,
@@ -129,6 +136,7 @@ impl TransitSignatureRequest {
                 )));
             }
         };
+
         let invalid =
             || Failure::BadRequest(format!("salt length is invalid: {}", self.salt_length));
         let salt = match self.salt_length.as_str() {
@@ -142,6 +150,7 @@ impl TransitSignatureRequest {
                 PssSaltLength::Bytes(length)
             }
         };
+
         let jws = match self.marshaling_algorithm.as_str() {
             "" | "asn1" => false,
             "jws" => true,
@@ -151,6 +160,7 @@ impl TransitSignatureRequest {
                 )));
             }
         };
+
         Ok(TransitSignatureOptions {
             hash: hash.to_owned(),
             prehashed: self.prehashed,
@@ -160,7 +170,7 @@ impl TransitSignatureRequest {
         })
     }
 
-    /// Warnings for the fields that a signature by this type of key ignores.
+    /// Returns warnings for the request fields that signatures with this key type ignore.
     fn ignored_field_warnings(
         &self,
         kind: TransitKeyType,
@@ -179,7 +189,8 @@ impl TransitSignatureRequest {
         // Vault refuses this, and OpenBao signs the input as a message.
         if self.prehashed && !signs_digests(kind) {
             warnings.push(format!(
-                "prehashed is ignored: key type {} makes pure signatures, so the input is treated as the message",
+                "prehashed is ignored: key type {} makes pure signatures, so the input is treated \
+                 as the message",
                 kind.name()
             ));
         }
@@ -208,7 +219,7 @@ fn signs_digests(kind: TransitKeyType) -> bool {
     )
 }
 
-/// A signature that ignored its context would be valid in every other.
+/// Rejects a `signature_context` for Ed25519 and ML-DSA: a signature that ignored its context would be valid in every other context.
 fn check_signature_context(kind: TransitKeyType, signature_context: &str) -> Result<(), Failure> {
     if signature_context.is_empty() || signs_digests(kind) {
         return Ok(());
@@ -219,16 +230,22 @@ fn check_signature_context(kind: TransitKeyType, signature_context: &str) -> Res
     )))
 }
 
+/// Whether loading a key first rotates it if its rotation is due.
+#[derive(Clone, Copy)]
+enum TransitAutoRotate {
+    IfDue,
+    Never,
+}
+
 async fn load_key(
     cx: Cx<'_>,
     name: &str,
     not_found_message: &str,
-    auto_rotate: bool,
+    auto_rotate: TransitAutoRotate,
 ) -> Result<LoadedTransitKey, Failure> {
-    let loaded_key = if auto_rotate {
-        LoadedTransitKey::find_and_auto_rotate(cx, name).await?
-    } else {
-        LoadedTransitKey::find(cx, name).await?
+    let loaded_key = match auto_rotate {
+        TransitAutoRotate::IfDue => LoadedTransitKey::find_and_auto_rotate(cx, name).await?,
+        TransitAutoRotate::Never => LoadedTransitKey::find(cx, name).await?,
     };
     loaded_key.ok_or_else(|| Failure::bad_request(not_found_message))
 }
@@ -259,12 +276,17 @@ struct TransitSignResponse {
 
 impl TransitItemResponse for TransitSignResponse {}
 
-/// Signs.
 pub(super) async fn sign(
     cx: Cx<'_>,
     mut params: TransitSignatureRequest,
 ) -> Result<Response, Failure> {
-    let mut loaded_key = load_key(cx, &params.name, "signing key not found", true).await?;
+    let mut loaded_key = load_key(
+        cx,
+        &params.name,
+        "signing key not found",
+        TransitAutoRotate::IfDue,
+    )
+    .await?;
     check_supports_signing(&loaded_key.metadata, "signing")?;
     let options = params.signature_options(loaded_key.metadata.kind)?;
     let items = params.take_items()?;
@@ -297,12 +319,11 @@ async fn sign_items(
             let message = item
                 .input
                 .ok_or_else(|| Failure::bad_request("missing input"))?;
-            let (message, context) = (
-                decode_input(message.reveal())?,
-                decode_base64(&item.context)?,
-            );
+            let message = decode_input(message.reveal())?;
+            let context = decode_base64(&item.context)?;
             let material = loaded_key.material_for_context(version, &context)?;
             let signature = material.sign(&message, &options)?;
+
             let public_key = if loaded_key.metadata.derived {
                 material.public_key()?
             } else {
@@ -311,7 +332,7 @@ async fn sign_items(
             Ok(TransitSignResponse {
                 signature: encode_signature(version, &signature, &options),
                 key_version: version,
-                publickey: public_key.clone().filter(|_| is_batch),
+                publickey: if is_batch { public_key.clone() } else { None },
                 public_key,
             })
         })
@@ -339,7 +360,7 @@ async fn sign_in_hsm(
     items.process_sequentially(None, sign_item).await
 }
 
-/// A signature as clients get it.
+/// Formats a signature for a response, as `vault:vN:` followed by base64.
 fn encode_signature(version: u32, signature: &[u8], options: &TransitSignatureOptions) -> String {
     let signature = if options.jws {
         BASE64_URL_SAFE_NO_PAD.encode(signature)
@@ -361,7 +382,7 @@ impl TransitItemResponse for TransitVerifyResponse {
     }
 }
 
-/// Verifies.
+/// Verifies signatures or HMACs. In a batch, either every item has a signature or none does.
 pub(super) async fn verify(
     cx: Cx<'_>,
     mut params: TransitSignatureRequest,
@@ -379,12 +400,19 @@ pub(super) async fn verify(
             "some elements of batch_input are missing 'signature'",
         ));
     }
+
     let not_found_message = if has_signatures {
         "signature verification key not found"
     } else {
         "encryption key not found"
     };
-    let mut loaded_key = load_key(cx, &params.name, not_found_message, false).await?;
+    let mut loaded_key = load_key(
+        cx,
+        &params.name,
+        not_found_message,
+        TransitAutoRotate::Never,
+    )
+    .await?;
     let warnings = if has_signatures {
         check_supports_signing(&loaded_key.metadata, "verification")?;
         params.ignored_field_warnings(loaded_key.metadata.kind, &items)?
@@ -392,12 +420,14 @@ pub(super) async fn verify(
         Vec::new()
     };
     let options = params.signature_options(loaded_key.metadata.kind)?;
+
     let parsed_versions = items.iter().filter_map(|item| {
         let text = item.signature.as_ref().or(item.hmac.as_ref())?;
         Some(loaded_key.metadata.parse_versioned(text, "").ok()?.0)
     });
     let versions: Vec<_> = parsed_versions.collect();
     loaded_key.load_versions(cx, &params.name, versions).await?;
+
     let response = loaded_key.process_items(items, None, move |loaded_key, item| {
         let message = item
             .input
@@ -458,7 +488,6 @@ struct TransitHmacResponse {
 
 impl TransitItemResponse for TransitHmacResponse {}
 
-/// Makes an HMAC.
 pub(super) async fn generate_hmac(
     cx: Cx<'_>,
     mut params: TransitSignatureRequest,
@@ -468,7 +497,14 @@ pub(super) async fn generate_hmac(
     }
     let hash = params.hash_name().to_owned();
     let items = params.take_items()?;
-    let mut loaded_key = load_key(cx, &params.name, "encryption key not found", true).await?;
+
+    let mut loaded_key = load_key(
+        cx,
+        &params.name,
+        "encryption key not found",
+        TransitAutoRotate::IfDue,
+    )
+    .await?;
     let latest = loaded_key.metadata.latest_version();
     let version = match u32::try_from(params.key_version) {
         Ok(0) => latest,
@@ -489,6 +525,7 @@ pub(super) async fn generate_hmac(
             "cannot generate HMAC: the key version is below min_encryption_version",
         ));
     }
+
     loaded_key
         .load_versions(cx, &params.name, vec![version])
         .await?;

@@ -1,9 +1,8 @@
-//! Versions of ECDSA keys that were read a moment ago. Parsing checks the key, which costs as much as a signature.
+//! A short-lived cache of ECDSA key versions. Parsing validates the key, which costs as much as a signature.
 //!
 //! Invariants
-//! - A version is found by the very key that it was read for: by that value in memory, not by an equal one. Requests share such a value
-//!   until the key is written again, and no version is written without its key.
-//! - None stays longer than [`CACHE_TTL`] after it was read, whether it is deleted or the node is sealed; at most [`MAX_ENTRIES`] at a time.
+//! - A version is looked up by the identity of the key metadata that it was read for: the same allocation, not an equal value. Requests share that allocation until the metadata is written again, and no version is written without its metadata.
+//! - No entry outlives [`CACHE_TTL`] after it was read, even if its key is deleted or the node is sealed. There are at most [`MAX_ENTRIES`].
 
 use std::{
     collections::BTreeMap,
@@ -16,16 +15,23 @@ use tokio::runtime::Handle;
 const CACHE_TTL: Duration = Duration::from_millis(100);
 const MAX_ENTRIES: usize = 256;
 
-/// The address of a key, and the number of a version.
-type KeyVersionCacheKey = (usize, u32);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct KeyVersionCacheKey {
+    /// The memory address of the key's metadata.
+    key_address: usize,
+    version_number: u32,
+}
 
-/// Versions `V` of keys `K`. The key is held with each, so that no other gets its address and it is not changed in place.
+/// Caches versions `V` of keys `K`. Each entry holds its key, so that the address is not reused and the key is not modified in place.
 pub(super) struct KeyVersionCache<K, V>(Mutex<KeyVersionCacheEntries<K, V>>);
 
 type KeyVersionCacheEntries<K, V> = BTreeMap<KeyVersionCacheKey, (Arc<K>, Arc<V>)>;
 
 fn cache_key<K>(key: &Arc<K>, version_number: u32) -> KeyVersionCacheKey {
-    (Arc::as_ptr(key).addr(), version_number)
+    KeyVersionCacheKey {
+        key_address: Arc::as_ptr(key).addr(),
+        version_number,
+    }
 }
 
 impl<K: Send + Sync, V: Send + Sync> KeyVersionCache<K, V> {
@@ -43,10 +49,11 @@ impl<K: Send + Sync, V: Send + Sync> KeyVersionCache<K, V> {
         Some(Arc::clone(version))
     }
 
-    /// Keeps a version that was read after `key`, if there is room.
+    /// Caches a version, which must have been read after `key`, unless the cache is full.
     pub(super) fn insert(&'static self, key: &Arc<K>, version_number: u32, version: &Arc<V>) {
-        let (entry_key, mut entries) = (cache_key(key, version_number), self.lock_entries());
-        // Without a runtime nobody would remove it.
+        let entry_key = cache_key(key, version_number);
+        let mut entries = self.lock_entries();
+        // Without a runtime, no task could remove the entry.
         if let Ok(runtime) = Handle::try_current()
             && entries.len() < MAX_ENTRIES
             && !entries.contains_key(&entry_key)
