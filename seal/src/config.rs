@@ -14,6 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::mechanism::{Mechanism, OaepHash};
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::config::*;
+
 const FORMAT: u32 = 1;
 /// The format that has a `level`.
 const FORMAT_WITH_LEVEL: u32 = 2;

@@ -14,3 +14,7 @@ pub use crate::{
     seals::{Hsm, NamedSeal, Seal, SealKeyFailure, shared_key},
     software::protector::{RemoteCiphertext, RemoteKey, StaticKey},
 };
+
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::hsm::*;

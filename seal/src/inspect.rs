@@ -8,6 +8,10 @@ use crate::{
     slots,
 };
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::inspect::*;
+
 /// The outermost encryption layer of a stored value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ValueLayer {

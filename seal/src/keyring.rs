@@ -18,6 +18,10 @@ use crate::{
     secret::{RandomError, random_array},
 };
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::keyring::*;
+
 /// The first invalid term. A barrier value starts with its term, which must not look like `SRW`, the start of an envelope.
 pub(crate) const TERM_LIMIT: u32 = 0x0100_0000;
 

@@ -18,6 +18,7 @@
 
 pub mod barrier;
 mod blob;
+mod compat;
 pub mod config;
 mod datakey;
 mod direct;

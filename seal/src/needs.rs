@@ -16,6 +16,10 @@ use crate::{
     envelope, slots,
 };
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::needs::*;
+
 /// One more than a valid seal configuration allows: 256 versions, each with 16 combinations of slots.
 const MAX_GROUPS: usize = 4097;
 

@@ -18,6 +18,10 @@ use crate::{
     slots::wrapped_by,
 };
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::physical::*;
+
 /// The label of unseal keys.
 pub(crate) const UNSEAL_KEY_LABEL: &str = "unseal-key";
 const PKCS11: &str = "pkcs11";

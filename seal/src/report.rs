@@ -12,6 +12,10 @@ use crate::{
     slots,
 };
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::report::*;
+
 /// The outermost encryption of a stored value, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OutermostLayer {

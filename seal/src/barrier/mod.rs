@@ -25,6 +25,10 @@ use crate::{
     primitives::{Aes256Gcm, HmacSha256},
 };
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::barrier::*;
+
 /// Version byte of a stored value.
 pub(crate) const VERSION: u8 = 1;
 pub(crate) const NONCE_LEN: usize = 12;

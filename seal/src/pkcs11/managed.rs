@@ -38,6 +38,10 @@ use crate::{
     sync::lock,
 };
 
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::managed::*;
+
 /// Maximum number of helper processes. The least recently used one is evicted.
 const MAX_CONNECTIONS: usize = 16;
 /// A context may never show a key that was created after C_Initialize, so a connection older than this is replaced when a key is missing.

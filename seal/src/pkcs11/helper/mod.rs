@@ -20,3 +20,7 @@ mod wire;
 
 pub use self::server::serve;
 pub use super::config::HsmHelperConfig;
+
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::helper::*;
