@@ -10,6 +10,7 @@ use super::{
     helper::client::IsolatedModule,
     keys::{
         attributes::SealKeyAttributes,
+        find::KeySearch,
         provision::{self, SealKeySpec},
     },
     supervisor::local::InProcessModule,
@@ -32,6 +33,17 @@ pub(crate) struct Pkcs11Module {
     direct_limiter: Arc<DirectWrapLimiter>,
     /// Set if this handle shares the connection of another handle, and pins no keys in it.
     view: Option<Arc<UnpinnedKeyView>>,
+}
+
+/// The circumstances in which the successor of a seal key is planned.
+#[derive(Clone, Copy)]
+pub(crate) struct SuccessorOptions {
+    /// An operator has requested a newly generated key.
+    pub(crate) is_requested: bool,
+    /// The cluster migrates to this seal, or adds it.
+    pub(crate) is_migration: bool,
+    /// The configured key is selected even if the cluster has used its label before.
+    pub(crate) reuses_former_key: bool,
 }
 
 /// Where the library is loaded.
@@ -124,15 +136,18 @@ impl Pkcs11Module {
         }
     }
 
-    /// See [`crate::hsm::Hsm::plan_next`]. With `reuses_former_key`, the configured key is selected even if the cluster has used its label before.
+    /// See [`crate::hsm::Hsm::plan_next`].
     pub(crate) async fn plan_next(
         &self,
         seal_config: &SealConfig,
         version: u32,
-        is_requested: bool,
-        is_migration: bool,
-        reuses_former_key: bool,
+        options: SuccessorOptions,
     ) -> Result<Option<SealKey>, HsmError> {
+        let SuccessorOptions {
+            is_requested,
+            is_migration,
+            reuses_former_key,
+        } = options;
         let config = &self.config;
         // A cluster that migrates from another seal may have used this one before.
         let had_label = seal_config
@@ -197,18 +212,18 @@ impl Pkcs11Module {
         }
     }
 
-    /// Finds, proves and pins the keys of `config`. With `force_search`, searches even if they are already pinned, because a missing key may have appeared.
+    /// Finds, proves and pins the keys of `config`.
     pub(crate) async fn open(
         &self,
         config: &SealConfig,
-        force_search: bool,
+        search: KeySearch,
     ) -> Result<(), HsmError> {
         if let Some(view) = &self.view {
             return view.open(self, config).await;
         }
         match &self.host {
-            ModuleHost::InProcess(local) => local.open(config, force_search).await,
-            ModuleHost::Helper(helper) => helper.open(config, force_search).await,
+            ModuleHost::InProcess(local) => local.open(config, search).await,
+            ModuleHost::Helper(helper) => helper.open(config, search).await,
         }
     }
 

@@ -13,7 +13,7 @@ use crate::{
     blob::{self, SealKeyUse},
     config::{KeyProtectorKind, SealConfig, SealKey, SealKeyState, seal_type_name},
     error::{HsmError, SealHealth},
-    pkcs11::{config::HsmConfig, module::Pkcs11Module},
+    pkcs11::{config::HsmConfig, keys::find::KeySearch, module::Pkcs11Module},
     software::{
         protector::{KeyProtector, RemoteKey, StaticKey},
         soft::{self, SoftKeys},
@@ -82,8 +82,7 @@ pub(super) enum SealKeyLocation {
 /// Options for the search for keys in an HSM.
 #[derive(Clone, Copy)]
 pub(super) struct KeySearchOptions {
-    /// Search even if the keys are already pinned, because a missing key may have appeared.
-    pub(super) force_search: bool,
+    pub(super) when: KeySearch,
     /// Succeed even if the active key is missing.
     pub(super) allow_missing_active: bool,
 }
@@ -216,7 +215,7 @@ impl SealBackend {
         self.pinned()
             .retain(|fingerprint| new_fingerprints.contains(fingerprint));
 
-        let outcome = module.open(&seal_keys, search.force_search).await;
+        let outcome = module.open(&seal_keys, search.when).await;
         match &outcome {
             Ok(()) => *self.pinned() = new_fingerprints,
             Err(HsmError::Timeout) => {}

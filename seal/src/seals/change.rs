@@ -22,15 +22,19 @@ use crate::{
         SealKeyState,
     },
     error::{HsmError, misconfigured},
-    pkcs11::keys::provision,
+    pkcs11::{keys::provision, module::SuccessorOptions},
     software::{protector::PROTECTED_KEY_PATH, soft},
 };
 
-/// Which nodes are known to have this node's `seal` stanzas.
+/// What may call for a new seal key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ConfigScope {
-    ThisNode,
-    AllMembers,
+enum RotationTrigger {
+    /// An operator has requested one.
+    Request,
+    /// This node's `seal` stanzas, which other members may not have yet.
+    NodeConfig,
+    /// The `seal` stanzas that all members share.
+    SharedConfig,
 }
 
 impl Hsm {
@@ -95,7 +99,12 @@ impl Hsm {
         config: &SealConfig,
         is_requested: bool,
     ) -> Result<Option<SealKey>, HsmError> {
-        self.plan(config, is_requested, ConfigScope::ThisNode).await
+        let trigger = if is_requested {
+            RotationTrigger::Request
+        } else {
+            RotationTrigger::NodeConfig
+        };
+        self.plan(config, trigger).await
     }
 
     /// Like [`Hsm::plan_next`], but also plans a successor if the configuration names a key that the cluster has used before, or another static or transit key.
@@ -105,15 +114,15 @@ impl Hsm {
     /// # Errors
     /// As [`Hsm::plan_next`].
     pub async fn plan_configured(&self, config: &SealConfig) -> Result<Option<SealKey>, HsmError> {
-        self.plan(config, false, ConfigScope::AllMembers).await
+        self.plan(config, RotationTrigger::SharedConfig).await
     }
 
     async fn plan(
         &self,
         config: &SealConfig,
-        is_requested: bool,
-        scope: ConfigScope,
+        trigger: RotationTrigger,
     ) -> Result<Option<SealKey>, HsmError> {
+        let is_requested = trigger == RotationTrigger::Request;
         // The lock keeps a reload from replacing the seals between reading them and reading the operators' consent to them.
         let guard = self.0.pinning_lock.lock().await;
         let enabled = self.enabled_backends();
@@ -128,7 +137,7 @@ impl Hsm {
         let mut parts = Vec::new();
         for backend in &enabled {
             let stanza = backend.configured_key();
-            let reuses_former_key = scope == ConfigScope::AllMembers
+            let reuses_former_key = trigger == RotationTrigger::SharedConfig
                 && !config
                     .active_parts()
                     .any(|part| stanza.is_satisfied_by(part, config));
@@ -142,15 +151,12 @@ impl Hsm {
                     } else {
                         seal_keys.active()
                     };
-                    let next = module
-                        .plan_next(
-                            &seal_keys,
-                            version,
-                            is_requested,
-                            current.is_none(),
-                            reuses_former_key,
-                        )
-                        .await?;
+                    let options = SuccessorOptions {
+                        is_requested,
+                        is_migration: current.is_none(),
+                        reuses_former_key,
+                    };
+                    let next = module.plan_next(&seal_keys, version, options).await?;
                     needs_new_key |= next.is_some();
                     parts.extend(next.or_else(|| current.map(|key| readopt_intent(key, version))));
                 }

@@ -7,6 +7,7 @@
 //! - An HSM is queried over its existing login. Only if it does not show the key does a helper process log in, under the PIN guard, because some modules hide a key that was imported after their context was created.
 
 use std::{
+    mem::discriminant,
     sync::{Arc, PoisonError, RwLock},
     time::{Duration, Instant},
 };
@@ -19,7 +20,7 @@ use crate::{
     config::{SealConfig, SealKey, seal_type_name},
     error::{HsmError, misconfigured},
     needs::{SealKeyRequirements, Wrapping, physical_label},
-    pkcs11::{config::HsmConfig, module::Pkcs11Module},
+    pkcs11::{config::HsmConfig, keys::find::KeySearch, module::Pkcs11Module},
     secret::SecretBytes,
     slots::wrapped_by,
     software::protector::{self, KeyProtector},
@@ -57,6 +58,13 @@ impl SealKeyFailure {
         } else {
             format!("key `{label}` (version {version}, {kind} seal `{name}`)")
         }
+    }
+
+    /// Whether `other` is the same kind of error for the same key. The messages may differ, as they do between two attempts during an outage.
+    fn is_same_kind(&self, other: &Self) -> bool {
+        self.version == other.version
+            && self.part == other.part
+            && discriminant(&self.error) == discriminant(&other.error)
     }
 
     /// Returns the name of the seal whose HSM may show the key in a new context.
@@ -105,16 +113,8 @@ impl Hsm {
         }
 
         let cold = self.detached(config, &new_modules);
-        match cold.prove_required_keys(config, wrappings).await {
-            Ok(()) => {}
-            Err(remaining) if remaining.iter().all(|failure| failures.contains(failure)) => {
-                return Err(remaining);
-            }
-            // The first failures are more informative, because a module may reject a second process.
-            Err(mut remaining) => {
-                remaining.retain(|failure| matches!(failure.error, HsmError::PinRefused { .. }));
-                return Err([failures, remaining].concat());
-            }
+        if let Err(remaining) = cold.prove_required_keys(config, wrappings).await {
+            return Err(failures_to_report(failures, remaining));
         }
 
         *lock(&self.0.stale_seals) = new_modules
@@ -388,11 +388,25 @@ impl Hsm {
     async fn try_part(&self, config: &SealConfig, part: &SealKey) -> Result<(), HsmError> {
         let backend = self.backend_for(part)?;
         if backend.module().is_some() && !backend.has_pinned(part) {
-            let search = self.search_options(config, false);
+            let search = self.search_options(config, KeySearch::UnlessPinned);
             backend.open(config, &self.0.soft_keys, search).await?;
         }
         backend.prove(part).await
     }
+}
+
+/// Selects what to report when the `first` attempt has failed, and so has the `retry` in new helper processes.
+fn failures_to_report(
+    first: Vec<SealKeyFailure>,
+    mut retry: Vec<SealKeyFailure>,
+) -> Vec<SealKeyFailure> {
+    let is_repeated = |failure| first.iter().any(|earlier| earlier.is_same_kind(failure));
+    if retry.iter().all(is_repeated) {
+        return retry;
+    }
+    // The first failures are more informative, because a module may reject a second process.
+    retry.retain(|failure| matches!(failure.error, HsmError::PinRefused { .. }));
+    [first, retry].concat()
 }
 
 /// Builds the failure for values that cannot be decrypted although no seal reports an error.
@@ -411,5 +425,42 @@ fn unexplained_failure(config: &SealConfig, wrapping: Wrapping) -> SealKeyFailur
         version,
         part: None,
         error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::unavailable;
+
+    fn failure(version: u32, error: HsmError) -> SealKeyFailure {
+        SealKeyFailure {
+            version,
+            part: None,
+            error,
+        }
+    }
+
+    fn missing(version: u32) -> SealKeyFailure {
+        let (label, hint) = ("key".to_owned(), String::new());
+        failure(version, HsmError::KeyMissing { label, hint })
+    }
+
+    #[test]
+    fn a_key_that_the_retry_found_is_not_reported_whatever_the_other_messages_say() {
+        let first = vec![missing(1), failure(2, unavailable("connecting"))];
+        let retry = vec![failure(2, unavailable("DeviceError@Decrypt"))];
+        assert_eq!(failures_to_report(first, retry.clone()), retry);
+    }
+
+    #[test]
+    fn of_new_failures_only_a_rejected_pin_is_reported() {
+        let why = "rejected".to_owned();
+        let rejected = failure(2, HsmError::PinRefused { why });
+        let retry = vec![failure(1, unavailable("second process")), rejected.clone()];
+        assert_eq!(
+            failures_to_report(vec![missing(1)], retry),
+            [missing(1), rejected]
+        );
     }
 }

@@ -2,7 +2,11 @@
 
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 
-use super::{handle::Hsm, race, wrapping::keys_not_loaded};
+use super::{
+    handle::Hsm,
+    race::{self, GraceStart},
+    wrapping::keys_not_loaded,
+};
 use crate::{
     blob::{SealCipher, SealKeyUse},
     config::{SealConfig, SealKey},
@@ -83,8 +87,10 @@ impl Hsm {
             direct::encode(&id, &encrypted.await?).ok_or_else(value_too_long)
         };
         let attempts = key.parts().map(|part| encrypt_slot(part).boxed()).collect();
-        let outcomes =
-            race::collect_outcomes(attempts, true, |_| chunks.len() <= MAX_CHUNKS_WITH_GRACE).await;
+        let outcomes = race::collect_outcomes(attempts, GraceStart::AfterSuccess, |_| {
+            chunks.len() <= MAX_CHUNKS_WITH_GRACE
+        })
+        .await;
 
         let failures = key.parts().zip(&outcomes).filter_map(|(part, outcome)| {
             Some((part.seal_name(), outcome.as_ref().err()?.clone()))

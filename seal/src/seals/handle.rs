@@ -83,14 +83,11 @@ impl Hsm {
     /// Never.
     #[must_use]
     pub fn with_static_keys(keys: Vec<Arc<StaticKey>>) -> Self {
-        Self::from_backends(
-            vec![SealBackend::new(
-                None,
-                false,
-                SealKeyLocation::Software(KeyProtector::Static(keys).into()),
-            )],
-            false,
-        )
+        let location = SealKeyLocation::Software(KeyProtector::Static(keys).into());
+        let is_disabled = false;
+        let is_break_glass_mode = false;
+        let backend = SealBackend::new(None, is_disabled, location);
+        Self::from_backends(vec![backend], is_break_glass_mode)
     }
 
     /// Starts all seals of a node, given in priority order. No two HSMs may share a library in this process, because each would finalize the other's context.
@@ -110,11 +107,10 @@ impl Hsm {
             .iter()
             .any(|backend| backend.location.protector_kind() == Some(KeyProtectorKind::Shares))
         {
-            backends.push(SealBackend::new(
-                None,
-                true,
-                SealKeyLocation::Software(KeyProtector::Shamir(RwLock::default()).into()),
-            ));
+            let location =
+                SealKeyLocation::Software(KeyProtector::Shamir(RwLock::default()).into());
+            let is_disabled = true;
+            backends.push(SealBackend::new(None, is_disabled, location));
         }
 
         let state = SealHandleState {

@@ -18,12 +18,12 @@ use super::{
     backend::{KeySearchOptions, SealBackend},
     break_glass,
     handle::{Hsm, OpenedSealKeys},
-    race,
+    race::{self, GraceStart},
 };
 use crate::{
     config::{KeyProtectorKind, ProtectedSealKey, SealConfig, SealKey, seal_type_name},
     error::{HsmError, SealHealth, misconfigured},
-    pkcs11::module::Pkcs11Module,
+    pkcs11::{keys::find::KeySearch, module::Pkcs11Module},
     software::{
         break_glass::{BreakGlassKey, BreakGlassRecipient},
         key::SoftKey,
@@ -41,7 +41,7 @@ impl Hsm {
     /// # Errors
     /// `KeyMissing`, `KeyDuplicate` or `KeyForeign` depending on what has the label; `Misconfigured` when `config` is invalid or needs a seal that is not configured; `PinRefused`; `Locked` when operators must first submit their shares; `Unavailable` or `KeyServer` when the HSM or key service is unavailable. After an error, the previously pinned keys stay pinned.
     pub async fn open(&self, config: &SealConfig) -> Result<(), HsmError> {
-        self.open_all(config, false).boxed().await
+        self.open_all(config, KeySearch::UnlessPinned).boxed().await
     }
 
     /// Searches again for the keys of `config`, which is already open, because an inactive key may have appeared.
@@ -49,7 +49,7 @@ impl Hsm {
     /// # Errors
     /// As [`Hsm::open`].
     pub async fn reopen(&self, config: &SealConfig) -> Result<(), HsmError> {
-        self.open_all(config, true).boxed().await
+        self.open_all(config, KeySearch::Always).boxed().await
     }
 
     /// Opens the keys of seals that were unavailable. Makes no calls if no key is missing.
@@ -72,7 +72,7 @@ impl Hsm {
                 .open(
                     config,
                     &self.0.soft_keys,
-                    self.search_options(config, false),
+                    self.search_options(config, KeySearch::UnlessPinned),
                 )
                 .await
             {
@@ -286,26 +286,22 @@ impl Hsm {
         config.active_parts().map(proof).collect()
     }
 
-    pub(super) fn search_options(
-        &self,
-        config: &SealConfig,
-        force_search: bool,
-    ) -> KeySearchOptions {
+    pub(super) fn search_options(&self, config: &SealConfig, when: KeySearch) -> KeySearchOptions {
         // In break-glass mode, a new HSM may have replaced the one that held the active key.
         let allow_missing_active = self.has_break_glass_key(config);
         KeySearchOptions {
-            force_search,
+            when,
             allow_missing_active,
         }
     }
 
-    async fn open_all(&self, config: &SealConfig, force_search: bool) -> Result<(), HsmError> {
+    async fn open_all(&self, config: &SealConfig, when: KeySearch) -> Result<(), HsmError> {
         config.validate()?;
         if self.awaits_break_glass(config).is_some() {
             return Err(HsmError::Locked);
         }
         let _guard = self.0.pinning_lock.lock().await;
-        self.open_backends(config, self.search_options(config, force_search))
+        self.open_backends(config, self.search_options(config, when))
             .await?;
         let recipient = self.open_recipient(config).await?;
         self.open_older_keys(config).await;
@@ -333,7 +329,13 @@ impl Hsm {
             .iter()
             .map(|backend| backend.open(config, soft_keys, search).boxed())
             .collect();
-        let outcomes = race::collect_outcomes(attempts, !is_open, |has_active| *has_active).await;
+        let grace_start = if is_open {
+            GraceStart::Immediately
+        } else {
+            GraceStart::AfterSuccess
+        };
+        let outcomes =
+            race::collect_outcomes(attempts, grace_start, |has_active| *has_active).await;
         if is_open || outcomes.contains(&Ok(true)) {
             return Ok(());
         }

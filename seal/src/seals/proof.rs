@@ -6,7 +6,7 @@ use super::handle::{FailedTrial, Hsm};
 use crate::{
     config::SealConfig,
     error::{HsmError, SealHealth, unavailable},
-    pkcs11::module::Pkcs11Module,
+    pkcs11::{keys::find::KeySearch, module::Pkcs11Module},
     sync::lock,
 };
 
@@ -51,7 +51,7 @@ impl Hsm {
     pub async fn reinitialize(&self) {
         let _guard = self.0.pinning_lock.lock().await;
         let Some(opened) = self.opened() else { return };
-        let search = self.search_options(&opened.config, true);
+        let search = self.search_options(&opened.config, KeySearch::Always);
         for backend in self.backends().iter() {
             let Some(module) = backend.module() else {
                 continue;

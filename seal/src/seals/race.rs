@@ -17,6 +17,15 @@ const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// A call to one seal.
 pub(super) type SealAttempt<'a, T> = BoxFuture<'a, Result<T, HsmError>>;
 
+/// When [`GRACE_PERIOD`] begins.
+#[derive(Clone, Copy)]
+pub(super) enum GraceStart {
+    /// When a seal has returned a sufficient result.
+    AfterSuccess,
+    /// With the attempts, because the caller needs none of them to succeed.
+    Immediately,
+}
+
 /// Returns the first success among `attempts`, which are paired with their seals' names and are started in order.
 pub(super) async fn first_success<T>(
     attempts: Vec<(&str, SealAttempt<'_, T>)>,
@@ -37,10 +46,10 @@ pub(super) async fn first_success<T>(
     }
 }
 
-/// Returns the outcomes of all `attempts`, in order. Once a result `is_sufficient`, or from the start if `needs_success` is false, the remaining attempts have [`GRACE_PERIOD`] to finish before they count as `Timeout`.
+/// Returns the outcomes of all `attempts`, in order. From `grace_start` on, the remaining attempts have [`GRACE_PERIOD`] to finish before they count as `Timeout`.
 pub(super) async fn collect_outcomes<T>(
     attempts: Vec<SealAttempt<'_, T>>,
-    needs_success: bool,
+    grace_start: GraceStart,
     is_sufficient: impl Fn(&T) -> bool,
 ) -> Vec<Result<T, HsmError>> {
     let mut outcomes = Vec::new();
@@ -50,10 +59,9 @@ pub(super) async fn collect_outcomes<T>(
         running.push(attempt.map(move |outcome| (index, outcome)));
     }
 
-    let mut deadline = if needs_success {
-        None
-    } else {
-        Some(Instant::now() + GRACE_PERIOD)
+    let mut deadline = match grace_start {
+        GraceStart::AfterSuccess => None,
+        GraceStart::Immediately => Some(Instant::now() + GRACE_PERIOD),
     };
     loop {
         let next = match deadline {

@@ -22,6 +22,7 @@ use super::{
 use crate::{
     config::{KeyProtectorKind, SealConfig},
     error::{HsmError, SealHealth, misconfigured},
+    pkcs11::keys::find::KeySearch,
 };
 
 /// How long a new HSM may take to log in.
@@ -113,7 +114,7 @@ impl Hsm {
             .open(
                 config,
                 &self.0.soft_keys,
-                self.search_options(config, false),
+                self.search_options(config, KeySearch::UnlessPinned),
             )
             .await?;
         let active_part = config.active_parts().find(|part| backend.owns(part));

@@ -8,7 +8,10 @@ use std::sync::{
 use futures_util::FutureExt as _;
 use zeroize::Zeroizing;
 
-use super::{Hsm, NamedSeal, Seal, race};
+use super::{
+    Hsm, NamedSeal, Seal,
+    race::{self, GraceStart},
+};
 use crate::{
     config::{BreakGlass, SealConfig, ShareConfig},
     error::HsmError,
@@ -114,7 +117,8 @@ async fn a_seal_that_hangs_holds_nobody_up() {
         race::first_success(vec![("a", hangs()), ("b", answers())]).await,
         Ok(1)
     );
-    let all = race::collect_outcomes(vec![hangs(), answers()], true, |_| true).await;
+    let all =
+        race::collect_outcomes(vec![hangs(), answers()], GraceStart::AfterSuccess, |_| true).await;
     assert_eq!(all, [Err(HsmError::Timeout), Ok(1)]);
 }
 

@@ -11,7 +11,8 @@ use futures_util::FutureExt as _;
 
 use super::{
     handle::{Hsm, OpenedSealKeys},
-    measure, race,
+    measure,
+    race::{self, GraceStart},
 };
 use crate::{
     blob::{self, SealCipher, SealKeyUse},
@@ -202,8 +203,10 @@ impl Hsm {
             .parts()
             .map(|part| self.wrap_with_part(part, path, plaintext))
             .collect();
-        let outcomes =
-            race::collect_outcomes(attempts, true, |_| required == WrapRequirement::Any).await;
+        let outcomes = race::collect_outcomes(attempts, GraceStart::AfterSuccess, |_| {
+            required == WrapRequirement::Any
+        })
+        .await;
 
         let results = key.parts().zip(&outcomes);
         let failures = results.filter_map(|(part, outcome)| {

@@ -23,6 +23,7 @@ use crate::{
         keys::{
             attributes::SealKeyAttributes,
             crypto::{self, SealKeyDescriptor},
+            find::KeySearch,
             managed::operation::ManagedKeyOperation,
             provision::{KEYGEN_DEADLINE_FACTOR, SealKeySpec},
         },
@@ -104,14 +105,14 @@ impl IsolatedModule {
     pub(crate) async fn open(
         &self,
         config: &SealConfig,
-        force_search: bool,
+        search: KeySearch,
     ) -> Result<(), HsmError> {
         let keys = PinnedKeys::from_config(config);
         self.send_request(
             KEYGEN_DEADLINE_FACTOR,
             HelperRequest::Open {
                 keys,
-                again: force_search,
+                again: search == KeySearch::Always,
             },
         )
         .await

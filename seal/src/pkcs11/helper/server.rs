@@ -15,7 +15,7 @@ use super::wire::{self, HelperMessage, HelperRequest, HelperResponse, HelperStar
 use crate::{
     blob::{SealCipher, SealKeyUse},
     error::{HsmError, HsmFault, SealHealth},
-    pkcs11::{config::HsmConfig, supervisor::local::InProcessModule},
+    pkcs11::{config::HsmConfig, keys::find::KeySearch, supervisor::local::InProcessModule},
     secret::SecretBytes,
     sync::lock,
 };
@@ -122,13 +122,13 @@ async fn handle_request(
             let output = module.run_managed(operation, secret).await?;
             return Ok((HelperResponse::Managed, Some(output)));
         }
-        HelperRequest::Open {
-            keys,
-            again: force_search,
-        } => {
-            module
-                .open(&keys.clone().into_config(), force_search)
-                .await?;
+        HelperRequest::Open { keys, again } => {
+            let search = if again {
+                KeySearch::Always
+            } else {
+                KeySearch::UnlessPinned
+            };
+            module.open(&keys.clone().into_config(), search).await?;
             HelperResponse::Opened(keys)
         }
         HelperRequest::Attributes(version) => {

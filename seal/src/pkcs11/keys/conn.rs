@@ -27,10 +27,19 @@ pub(crate) struct HsmConnection {
     pub(crate) trial_lock: Mutex<()>,
 }
 
+/// What a session must be allowed to do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SessionAccess {
+    /// Find and use keys. With `force_rw_session`, the session is still opened for writing.
+    ReadOnly,
+    /// Also create objects on the token.
+    ReadWrite,
+}
+
 impl HsmConnection {
     /// Opens a session that closes itself when dropped. Call it only while inside the gate.
-    pub(crate) fn open_session(&self, read_write: bool) -> Result<Session, Pkcs11Error> {
-        if read_write || self.force_rw {
+    pub(crate) fn open_session(&self, access: SessionAccess) -> Result<Session, Pkcs11Error> {
+        if access == SessionAccess::ReadWrite || self.force_rw {
             self.pkcs11.open_rw_session(self.slot)
         } else {
             self.pkcs11.open_ro_session(self.slot)

@@ -11,7 +11,7 @@ use cryptoki::{
 };
 
 use super::{
-    conn::{HsmConnection, ResolvedSealKey},
+    conn::{HsmConnection, ResolvedSealKey, SessionAccess},
     crypto::KeyHandles,
     proof::{self, ProvingCipher, is_failed_decryption},
 };
@@ -24,6 +24,15 @@ use crate::{
 
 /// Further objects with the same label are ignored.
 const MAX_SEARCH_RESULTS: usize = 64;
+
+/// When to search the HSM for the keys of a seal configuration.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeySearch {
+    /// Only if that configuration is not pinned yet.
+    UnlessPinned,
+    /// Even if it is pinned, because a missing key may have appeared.
+    Always,
+}
 
 /// The kind of object to search for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -275,7 +284,7 @@ pub(crate) fn resolve_key(
         .filter(|other_key| other_key.version != key.version)
         .collect();
 
-    let session = conn.open_session(false)?;
+    let session = conn.open_session(SessionAccess::ReadOnly)?;
     reject_forgeable_rsa_key(&session, key, hsm_config)?;
     let handles = match locate(
         &session,
@@ -350,7 +359,9 @@ fn prove_by_canary(
             drop(session);
             proof::self_test(conn, &key.handles)?;
             // The first error may have been transient.
-            match ProvingCipher::new(key, &conn.open_session(false)?).decrypts_canary() {
+            match ProvingCipher::new(key, &conn.open_session(SessionAccess::ReadOnly)?)
+                .decrypts_canary()
+            {
                 Err(HsmFault::Module(error)) if is_failed_decryption(&error) => false,
                 outcome => outcome?,
             }

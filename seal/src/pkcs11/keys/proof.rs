@@ -7,7 +7,7 @@
 use cryptoki::{context::Function, error::Error as Pkcs11Error, session::Session};
 
 use super::{
-    conn::{HsmConnection, ResolvedSealKey},
+    conn::{HsmConnection, ResolvedSealKey, SessionAccess},
     crypto::{KeyHandles, SessionCipher},
     trial,
 };
@@ -84,7 +84,11 @@ impl SealCipher for ProvingCipher<'_> {
 
 /// Checks that the HSM is healthy: the active key decrypts its canary or, before any key is known, a session can be opened.
 pub(crate) fn check_connection(conn: &HsmConnection) -> Result<(), HsmFault> {
-    check_key(conn, &conn.open_session(false)?, conn.active_key())
+    check_key(
+        conn,
+        &conn.open_session(SessionAccess::ReadOnly)?,
+        conn.active_key(),
+    )
 }
 
 /// Like [`check_connection`], but with the canary of `key`, in `session`.
@@ -114,7 +118,7 @@ pub(crate) fn check_key(
 /// Encrypts and decrypts a random value in a new session. This checks that the key works, not that it is the cluster's.
 pub(crate) fn self_test(conn: &HsmConnection, key: &KeyHandles) -> Result<(), HsmFault> {
     trial::detect_encrypt_method(conn, key)?;
-    blob::self_test(&key.in_session(&conn.open_session(false)?))
+    blob::self_test(&key.in_session(&conn.open_session(SessionAccess::ReadOnly)?))
 }
 
 /// Whether a decryption or its authentication has failed, although the session and the login are valid.

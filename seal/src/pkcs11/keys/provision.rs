@@ -17,7 +17,7 @@ use cryptoki::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    conn::HsmConnection,
+    conn::{HsmConnection, SessionAccess},
     crypto::KeyHandles,
     find::{
         KeyLocation, KeyObjectKind, SearchById, at_most_one, duplicate_key, find_objects, locate,
@@ -327,7 +327,10 @@ fn with_mechanism(
 /// Checks that the device itself responds. A module whose TPM is dead still opens sessions.
 fn check_device(conn: &HsmConnection) -> Result<(), HsmFault> {
     proof::check_connection(conn)?;
-    match conn.open_session(false)?.generate_random_slice(&mut [0; 8]) {
+    match conn
+        .open_session(SessionAccess::ReadOnly)?
+        .generate_random_slice(&mut [0; 8])
+    {
         Ok(()) | Err(Pkcs11Error::Pkcs11(RvError::RandomNoRng, _)) => Ok(()),
         Err(error) if classify(&error) == Pkcs11ErrorClass::Config => Ok(()),
         Err(error) => Err(error.into()),
@@ -377,7 +380,7 @@ fn establish_with_mechanism(
         KeyLocation::Incomplete { has_key, has_hmac } => {
             let may_generate = intent.origin == KeyOrigin::Generated;
             // The read/write session is closed as soon as the keys exist.
-            let rw_session = conn.open_session(true)?;
+            let rw_session = conn.open_session(SessionAccess::ReadWrite)?;
             if !has_key && !may_generate {
                 return Err(missing_key(&intent.label, ", which existed earlier"));
             }
@@ -430,7 +433,10 @@ fn establish_with_mechanism(
     check_attributes(session, intent, &handles)?;
     check_hmac_attributes(session, intent, &handles)?;
     trial::qualify_key(conn, &handles)?;
-    blob::activate_with_canary(&handles.in_session(&conn.open_session(false)?), intent)
+    blob::activate_with_canary(
+        &handles.in_session(&conn.open_session(SessionAccess::ReadOnly)?),
+        intent,
+    )
 }
 
 fn without_hmac(intent: &SealKey) -> SealKey {

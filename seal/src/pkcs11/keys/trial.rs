@@ -16,7 +16,7 @@ use cryptoki::{
 };
 
 use super::{
-    conn::HsmConnection,
+    conn::{HsmConnection, SessionAccess},
     crypto::{EncryptMethod, KeyHandles},
 };
 use crate::{
@@ -155,7 +155,7 @@ fn round_trip(
     key: &KeyHandles,
     len: usize,
 ) -> Result<SealCiphertext, HsmFault> {
-    let session = conn.open_session(false)?;
+    let session = conn.open_session(SessionAccess::ReadOnly)?;
     let key = key.in_session(&session);
     let value = SecretBytes::random(len)?;
     let sealed = key.encrypt(AAD, &value)?;
@@ -173,7 +173,7 @@ fn local_public_key_method(
 ) -> Result<EncryptMethod, HsmFault> {
     let attribute_types = [AttributeType::Modulus, AttributeType::PublicExponent];
     let attributes = conn
-        .open_session(false)?
+        .open_session(SessionAccess::ReadOnly)?
         .get_attributes(key.encrypt, &attribute_types)?;
     let [
         Attribute::Modulus(modulus),
@@ -213,7 +213,7 @@ pub(crate) fn qualify_key(conn: &HsmConnection, key: &KeyHandles) -> Result<(), 
     if is_rsa && key.hmac.is_none() {
         return Ok(());
     }
-    let session = conn.open_session(false)?;
+    let session = conn.open_session(SessionAccess::ReadOnly)?;
     // Any error counts as a rejection, because modules use many different codes.
     if key
         .in_session(&session)

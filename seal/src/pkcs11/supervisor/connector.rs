@@ -22,6 +22,7 @@ use cryptoki::{
 use zeroize::Zeroizing;
 
 use super::{
+    gate::WhileClosed,
     job::{self, HsmJob, ProbeTask},
     shared::{ConnectionFailure, ConnectorCommand, ConnectorInbox, SeedSink, SupervisorState},
 };
@@ -33,7 +34,11 @@ use crate::{
         shutting_down, unavailable,
     },
     pkcs11::{
-        keys::{conn::HsmConnection, find, proof},
+        keys::{
+            conn::{HsmConnection, SessionAccess},
+            find::{self, KeySearch},
+            proof,
+        },
         login::{
             guard::PinGuard,
             library::{self, ModuleLocking},
@@ -274,7 +279,7 @@ impl HsmConnector {
 
     /// Recovery level C.
     fn reinitialize(&mut self) -> Result<(), HsmError> {
-        self.finalize(false)?;
+        self.finalize(WhileClosed::RejectCalls)?;
         let module = match &self.module {
             Some(module) => module.clone(),
             None => {
@@ -369,7 +374,9 @@ impl HsmConnector {
         }
 
         if self.shared.config.gives_entropy {
-            let session = conn.open_session(false).map_err(HsmFault::from);
+            let session = conn
+                .open_session(SessionAccess::ReadOnly)
+                .map_err(HsmFault::from);
             session
                 .and_then(|session| draw_seed(&session, &self.seed_sink))
                 .map_err(into_hsm_error)?;
@@ -410,8 +417,8 @@ impl HsmConnector {
     }
 
     /// Finalizes the context once no call is in flight.
-    fn finalize(&mut self, will_reconnect: bool) -> Result<(), HsmError> {
-        self.shared.gate.close(will_reconnect);
+    fn finalize(&mut self, while_closed: WhileClosed) -> Result<(), HsmError> {
+        self.shared.gate.close(while_closed);
         let timeout = self.shared.config.call_deadline.saturating_mul(2);
         if !self.shared.gate.wait_until_drained(timeout) {
             self.shared.set_health(SealHealth::Stuck);
@@ -440,14 +447,14 @@ impl HsmConnector {
         let mut wait_outcome = None;
         for ConnectorCommand::Open {
             config,
-            force_search,
+            search,
             reply,
         } in commands
         {
             if reply.is_closed() {
                 continue;
             }
-            let outcome = self.open(&config, force_search);
+            let outcome = self.open(&config, search);
             self.shared.set_connector_in_module(false);
             let is_connection_lost = self.shared.gate.current().is_none();
             // The caller may have stopped waiting.
@@ -460,13 +467,16 @@ impl HsmConnector {
     }
 
     /// Finds, proves and pins the keys of `config`.
-    fn open(&mut self, config: &SealConfig, force_search: bool) -> Result<(), HsmError> {
+    fn open(&mut self, config: &SealConfig, search: KeySearch) -> Result<(), HsmError> {
         let current = self
             .shared
             .gate
             .current()
             .ok_or_else(|| self.shared.call_error())?;
-        if !force_search && self.pinned.as_ref() == Some(config) && !current.keys.is_empty() {
+        if search == KeySearch::UnlessPinned
+            && self.pinned.as_ref() == Some(config)
+            && !current.keys.is_empty()
+        {
             return Ok(());
         }
 
@@ -552,12 +562,14 @@ impl HsmConnector {
 
     /// Runs recovery level C deliberately, on a healthy connection.
     fn restart_context(&mut self) -> Result<(), HsmError> {
-        let restarted = self.finalize(true).and_then(|()| self.reinitialize());
+        let restarted = self
+            .finalize(WhileClosed::HoldCalls)
+            .and_then(|()| self.reinitialize());
         restarted.inspect_err(|error| self.mark_connection_lost(error.clone()))
     }
 
     fn mark_connection_lost(&self, error: HsmError) {
-        self.shared.gate.close(false);
+        self.shared.gate.close(WhileClosed::RejectCalls);
         self.shared
             .set_health(health_for_error(error, Instant::now()));
     }
@@ -636,10 +648,10 @@ impl HsmConnector {
             let _ = reply.send(Err(shutting_down()));
         }
 
-        self.shared.gate.close(false);
+        self.shared.gate.close(WhileClosed::RejectCalls);
         let timeout = self.shared.config.call_deadline.min(Duration::from_secs(1));
         if self.shared.gate.wait_until_drained(timeout) {
-            if let Err(error) = self.finalize(false) {
+            if let Err(error) = self.finalize(WhileClosed::RejectCalls) {
                 tracing::debug!(%error, "failed to finalize the PKCS#11 module");
             }
         } else {

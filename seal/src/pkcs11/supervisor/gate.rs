@@ -17,6 +17,15 @@ struct CallGateState {
     is_reconnecting: bool,
 }
 
+/// What happens to calls that arrive while the gate is closed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum WhileClosed {
+    /// They fail immediately.
+    RejectCalls,
+    /// They wait for the next connection, which will be ready soon.
+    HoldCalls,
+}
+
 /// Admits workers to the module and counts their calls in flight.
 #[derive(Default)]
 pub(crate) struct ModuleCallGate {
@@ -71,11 +80,11 @@ impl ModuleCallGate {
         self.changed.notify_all();
     }
 
-    /// Stops admitting calls. With `will_reconnect`, workers wait for the next connection instead of failing.
-    pub(crate) fn close(&self, will_reconnect: bool) {
+    /// Stops admitting calls.
+    pub(crate) fn close(&self, while_closed: WhileClosed) {
         let mut state = self.lock();
         state.conn = None;
-        state.is_reconnecting = will_reconnect;
+        state.is_reconnecting = while_closed == WhileClosed::HoldCalls;
         self.changed.notify_all();
     }
 

@@ -26,7 +26,7 @@ use crate::{
             attributes::{self, SealKeyAttributes},
             conn::HsmConnection,
             crypto::SealKeyDescriptor,
-            find,
+            find::{self, KeySearch},
             managed::operation::ManagedKeyOperation,
             proof::ProvingCipher,
             provision::{self, KEYGEN_DEADLINE_FACTOR, SealKeySpec},
@@ -117,11 +117,11 @@ impl InProcessModule {
         .await
     }
 
-    /// Finds, proves and pins the keys of `config`. With `force_search`, searches even if they are already pinned, because a missing key may have appeared.
+    /// Finds, proves and pins the keys of `config`.
     pub(crate) async fn open(
         &self,
         config: &SealConfig,
-        force_search: bool,
+        search: KeySearch,
     ) -> Result<(), HsmError> {
         let timeout = self
             .shared
@@ -134,7 +134,7 @@ impl InProcessModule {
         let (reply, receiver) = oneshot::channel();
         self.shared.send_command(ConnectorCommand::Open {
             config: Box::new(config.clone()),
-            force_search,
+            search,
             reply,
         });
         match tokio::time::timeout_at(deadline.into(), receiver).await {

@@ -15,11 +15,18 @@ use std::{
 
 use tokio::sync::{oneshot, watch};
 
-use super::{gate::ModuleCallGate, job::HsmJob};
+use super::{
+    gate::{ModuleCallGate, WhileClosed},
+    job::HsmJob,
+};
 use crate::{
     config::SealConfig,
     error::{HsmError, SealHealth, shutting_down},
-    pkcs11::{config::HsmConfig, keys::conn::HsmConnection, login::guard},
+    pkcs11::{
+        config::HsmConfig,
+        keys::{conn::HsmConnection, find::KeySearch},
+        login::guard,
+    },
     secret::SecretString,
     sync::lock,
 };
@@ -34,8 +41,7 @@ pub(crate) enum ConnectorCommand {
     /// Verify these keys now and at each reconnect.
     Open {
         config: Box<SealConfig>,
-        /// Search for the keys even if they are already pinned.
-        force_search: bool,
+        search: KeySearch,
         reply: oneshot::Sender<Result<(), HsmError>>,
     },
 }
@@ -199,7 +205,7 @@ impl SupervisorState {
         if current != Some(failure.generation) {
             return;
         }
-        self.gate.close(false);
+        self.gate.close(WhileClosed::RejectCalls);
         self.failed_proof
             .fetch_or(failure.failed_proof, Ordering::Relaxed);
         self.set_health(SealHealth::Down {

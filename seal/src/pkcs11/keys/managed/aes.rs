@@ -22,7 +22,10 @@ use crate::{
     envelope::{SealCiphertextRef, TAG_LEN},
     error::{HsmError, HsmFault, Pkcs11ErrorClass, classify},
     mechanism::{self, OaepHash},
-    pkcs11::keys::{conn::HsmConnection, crypto::KeyHandles},
+    pkcs11::keys::{
+        conn::{HsmConnection, SessionAccess},
+        crypto::KeyHandles,
+    },
     secret::SecretBytes,
 };
 
@@ -62,7 +65,7 @@ pub(super) fn find_or_generate(
         ];
         template.extend_from_slice(&aes256_attributes);
         template.extend(name.unused_name_attributes(session)?);
-        conn.open_session(true)?
+        conn.open_session(SessionAccess::ReadWrite)?
             .generate_key(&Mechanism::AesKeyGen, &template)?;
     }
 
@@ -129,7 +132,7 @@ pub(super) fn decrypt_with_proof(
             ) =>
         {
             // The failed operation may still be active in the old session.
-            let session = &conn.open_session(false)?;
+            let session = &conn.open_session(SessionAccess::ReadOnly)?;
             verify_fingerprint(session, key, public)?;
             let check_ciphertext = encrypt(session, key, DOMAIN, CHECK_BLOCK)?;
             decrypt(session, key, DOMAIN, &check_ciphertext)?;

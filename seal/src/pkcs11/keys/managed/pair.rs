@@ -21,7 +21,10 @@ use cryptoki::{
 use yasna::models::ObjectIdentifier;
 
 use super::key::{HsmKeyType, ManagedKeyLabel, ManagedPublicKey, unusable_key};
-use crate::{error::HsmFault, pkcs11::keys::conn::HsmConnection};
+use crate::{
+    error::HsmFault,
+    pkcs11::keys::conn::{HsmConnection, SessionAccess},
+};
 
 const RSA_ENCRYPTION_OID: &[u64] = &[1, 2, 840, 113_549, 1, 1, 1];
 const EC_PUBLIC_KEY_OID: &[u64] = &[1, 2, 840, 10045, 2, 1];
@@ -132,7 +135,11 @@ pub(super) fn find_or_generate_pair(
     if let Some(key_type) = generate
         && name.find_all(session, ObjectClass::PRIVATE_KEY)?.is_empty()
     {
-        generate_pair(&conn.open_session(true)?, name, key_type)?;
+        generate_pair(
+            &conn.open_session(SessionAccess::ReadWrite)?,
+            name,
+            key_type,
+        )?;
     }
     name.find_one(session, ObjectClass::PRIVATE_KEY)?;
     read_public_key(session, name.find_one(session, ObjectClass::PUBLIC_KEY)?)
