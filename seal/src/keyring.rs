@@ -516,7 +516,7 @@ impl Drop for TermKeyMessage {
 
 impl fmt::Debug for KeyringMessage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("keyring::Message(..)")
+        f.write_str("keyring::KeyringMessage(..)")
     }
 }
 

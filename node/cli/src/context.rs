@@ -6,7 +6,10 @@ use strongroom_base::environment::Environment;
 use zeroize::Zeroizing;
 
 use super::{api::CliClient, output::OutputFormat};
-use crate::{CliError, connection::ServerOptions, token_storage::MAX_SECRET_BYTES};
+use crate::{
+    CliError, connection::ServerOptions, limited_input::limit_input,
+    token_storage::MAX_SECRET_BYTES,
+};
 
 /// A command's standard streams and environment, and the flags that it shares with other commands.
 pub struct CommandContext<'a> {
@@ -73,11 +76,11 @@ impl CommandContext<'_> {
     /// Reads a secret of at most [`MAX_SECRET_BYTES`] from standard input.
     ///
     /// # Errors
-    /// Standard input cannot be read.
+    /// Standard input cannot be read, or is too large.
     pub(crate) fn read_secret_from_stdin(&mut self) -> std::io::Result<Zeroizing<String>> {
         let mut text = Zeroizing::new(String::new());
         let input: &mut dyn Read = self.input;
-        input.take(MAX_SECRET_BYTES).read_to_string(&mut text)?;
+        limit_input(input, MAX_SECRET_BYTES).read_to_string(&mut text)?;
         Ok(text)
     }
 
@@ -85,5 +88,46 @@ impl CommandContext<'_> {
     pub fn print_stderr(&mut self, line: &str) {
         // A failure to write to standard error cannot be reported anywhere.
         let _ = writeln!(self.err, "{line}");
+    }
+}
+
+#[cfg(test)]
+impl<'a> CommandContext<'a> {
+    /// A context without flags or a terminal.
+    pub(crate) fn for_test(
+        environment: &'a Environment,
+        input: &'a mut dyn Read,
+        out: &'a mut dyn Write,
+        err: &'a mut dyn Write,
+    ) -> Self {
+        Self {
+            server: ServerOptions::default(),
+            format: OutputFormat::Table,
+            is_raw: false,
+            field: None,
+            environment,
+            input,
+            out,
+            err,
+            is_terminal: false,
+            can_prompt: false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    #[test]
+    fn an_oversized_secret_is_rejected() {
+        let environment = Environment::from_pairs(&[]);
+        let mut input = io::repeat(b'x').take(MAX_SECRET_BYTES + 1);
+        let (mut out, mut err) = (io::sink(), io::sink());
+        let mut cx = CommandContext::for_test(&environment, &mut input, &mut out, &mut err);
+        let error = cx.secret_or_prompt(None, "Token").err().unwrap();
+        assert!(error.to_string().ends_with("limit of 64 KiB"), "{error}");
     }
 }

@@ -6,7 +6,9 @@ use std::io::Read;
 
 use serde_json::{Map, Value};
 
-/// Maximum number of bytes read from a file or from standard input.
+use super::limited_input::limit_input;
+
+/// Maximum size of a file or of standard input.
 const MAX_INPUT_BYTES: u64 = 64 << 20;
 
 /// Builds the JSON object that `args` describe.
@@ -45,7 +47,7 @@ impl SingleUseStdin<'_> {
             ));
         }
         let mut text = String::new();
-        let read = self.input.take(MAX_INPUT_BYTES).read_to_string(&mut text);
+        let read = limit_input(&mut *self.input, MAX_INPUT_BYTES).read_to_string(&mut text);
         read.map_err(|error| format!("invalid key/value pair {arg:?}: {error}"))?;
         Ok(text)
     }
@@ -54,7 +56,7 @@ impl SingleUseStdin<'_> {
 fn read_file(path: &str, arg: &str) -> Result<String, String> {
     let mut text = String::new();
     std::fs::File::open(path)
-        .and_then(|file| file.take(MAX_INPUT_BYTES).read_to_string(&mut text))
+        .and_then(|file| limit_input(file, MAX_INPUT_BYTES).read_to_string(&mut text))
         .map_err(|error| {
             format!("invalid key/value pair {arg:?}: error reading file: {path}: {error}")
         })?;
@@ -163,6 +165,16 @@ mod tests {
         ] {
             let error = read(&args, input).unwrap_err();
             assert!(error.contains(want), "{args:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn oversized_input_is_rejected() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(MAX_INPUT_BYTES + 1).unwrap();
+        for arg in ["a=-".to_owned(), format!("a=@{}", file.path().display())] {
+            let error = parse(&[arg], &mut file.reopen().unwrap()).err().unwrap();
+            assert!(error.ends_with("limit of 64 MiB"), "{error}");
         }
     }
 }

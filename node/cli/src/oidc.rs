@@ -1,7 +1,7 @@
 //! `login -method=oidc`. Either the identity provider redirects the browser to a local listener, or the user logs in on another device while the command polls the server.
 
 use std::{
-    io::{BufRead as _, BufReader, Read as _, Write as _},
+    io::{self, BufRead as _, BufReader, Read, Write as _},
     net::{TcpListener, TcpStream},
     process::{Command, Stdio},
     time::{Duration, Instant},
@@ -12,7 +12,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
-use super::{CliError, CommandContext, api::CliClient};
+use super::{CliError, CommandContext, api::CliClient, limited_input::limit_input};
 
 /// How long the user has to complete the login in the browser.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);
@@ -90,7 +90,14 @@ pub(super) fn log_in(
         open_browser(url);
     }
     cx.print_stderr("Waiting for OIDC authentication to complete...");
-    wait_for_callback(api, mount, &listener, &query_parameter(url, "state"), nonce)
+    wait_for_callback(
+        cx,
+        api,
+        mount,
+        &listener,
+        &query_parameter(url, "state"),
+        nonce,
+    )
 }
 
 fn auth_error(reason: &str) -> CliError {
@@ -99,6 +106,7 @@ fn auth_error(reason: &str) -> CliError {
 
 /// Waits for the browser's callback for the login with `state`, forwards it to the server, and returns the login response.
 fn wait_for_callback(
+    cx: &mut CommandContext<'_>,
     api: &mut CliClient,
     mount: &str,
     listener: &TcpListener,
@@ -106,8 +114,19 @@ fn wait_for_callback(
     nonce: String,
 ) -> Result<Value, CliError> {
     let deadline = Instant::now() + LOGIN_TIMEOUT;
-    while let Some(mut stream) = accept_before(listener, deadline) {
-        let Some((method, mut query)) = read_callback(&mut stream, state) else {
+    while let Some(stream) = accept_before(listener, deadline) {
+        let request = match read_request(&stream) {
+            // Any web page can send such a request, so it must not end the login.
+            Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+                let message = format!("A callback was rejected: {error}.");
+                cx.print_stderr(&message);
+                respond_to_browser(stream, 413, &message);
+                continue;
+            }
+            request => request.ok().flatten(),
+        };
+        let callback = request.and_then(|request| parse_callback(request, state));
+        let Some((method, mut query)) = callback else {
             respond_to_browser(
                 stream,
                 404,
@@ -193,35 +212,55 @@ fn accept_before(listener: &TcpListener, deadline: Instant) -> Option<TcpStream>
     None
 }
 
-/// Reads the method and parameters of the callback for the login with `state`. Any web page can make the browser call this listener, so any other request yields `None`.
-fn read_callback(stream: &mut TcpStream, state: &str) -> Option<(Method, Vec<(String, String)>)> {
-    let mut reader = BufReader::new(stream.take(MAX_REQUEST_BYTES));
+/// A request to the callback listener.
+struct CallbackRequest {
+    method: Method,
+    /// The query or the form, with a leading `?`.
+    target: String,
+}
+
+/// Reads a request to the callback path. Any other request, and an incomplete one, yields `None`.
+fn read_request(stream: impl Read) -> io::Result<Option<CallbackRequest>> {
+    let mut reader = BufReader::new(limit_input(stream, MAX_REQUEST_BYTES));
     let mut line = String::new();
-    reader.read_line(&mut line).ok()?;
+    reader.read_line(&mut line)?;
 
     // Read all headers: some browsers treat a response that arrives earlier as an error.
     let mut header = String::new();
     let mut length = 0;
-    while reader.read_line(&mut header).ok()? > 2 {
+    while reader.read_line(&mut header)? > 2 {
         if let Some(value) = header.to_ascii_lowercase().strip_prefix("content-length:") {
-            length = value.trim().parse().ok()?;
+            length = value.trim().parse().map_err(io::Error::other)?;
         }
         header.clear();
     }
 
-    let (method, target) = if line.starts_with("POST /oidc/callback ") {
+    if line.starts_with("POST /oidc/callback ") {
         // The response mode `form_post`. A form is encoded like a query.
-        let mut form = "?".to_owned();
-        reader.take(length).read_to_string(&mut form).ok()?;
-        (Method::POST, form)
-    } else {
-        let query = line
-            .strip_prefix("GET /oidc/callback?")?
-            .split(' ')
-            .next()?;
-        (Method::GET, format!("?{query}"))
-    };
+        let mut target = "?".to_owned();
+        let form_length = reader.take(length).read_to_string(&mut target)?;
+        if form_length as u64 != length {
+            return Ok(None);
+        }
+        return Ok(Some(CallbackRequest {
+            method: Method::POST,
+            target,
+        }));
+    }
+    let rest = line.strip_prefix("GET /oidc/callback?");
+    let query = rest.and_then(|rest| rest.split(' ').next());
+    Ok(query.map(|query| CallbackRequest {
+        method: Method::GET,
+        target: format!("?{query}"),
+    }))
+}
 
+/// Returns the method and parameters of the callback for the login with `state`. Any web page can make the browser call this listener, so any other request yields `None`.
+fn parse_callback(
+    request: CallbackRequest,
+    state: &str,
+) -> Option<(Method, Vec<(String, String)>)> {
+    let CallbackRequest { method, target } = request;
     let names = ["state", "code", "error", "id_token"];
     let query: Vec<_> = names
         .iter()
@@ -294,18 +333,29 @@ mod tests {
             browser
                 .write_all(format!("{line}\r\nhost: x\r\n\r\n").as_bytes())
                 .unwrap();
-            let mut stream = accept_before(&listener, Instant::now() + LOGIN_TIMEOUT).unwrap();
+            let stream = accept_before(&listener, Instant::now() + LOGIN_TIMEOUT).unwrap();
+            let request = read_request(&stream).unwrap();
+            let callback = request.and_then(|request| parse_callback(request, "a/b"));
             let want = want.map(|want| {
                 let pairs = want.into_iter();
                 let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
                 pairs.collect::<Vec<_>>()
             });
-            assert_eq!(
-                read_callback(&mut stream, "a/b").map(|(_, query)| query),
-                want,
-                "{line}"
-            );
+            assert_eq!(callback.map(|(_, query)| query), want, "{line}");
         }
         assert!(accept_before(&listener, Instant::now()).is_none());
+    }
+
+    #[test]
+    fn a_form_is_never_truncated() {
+        let read = |length: usize, form: &str| {
+            let head = format!("POST /oidc/callback HTTP/1.1\r\nContent-Length: {length}");
+            read_request(format!("{head}\r\n\r\n{form}").as_bytes())
+        };
+        let form = format!("state=a&id_token={}", "t".repeat(64 << 10));
+        let error = read(form.len(), &form).err().unwrap();
+        assert!(error.to_string().ends_with("limit of 64 KiB"), "{error}");
+        assert!(read(18, "state=a&id_token=t").unwrap().is_some());
+        assert!(read(19, "state=a&id_token=t").unwrap().is_none());
     }
 }

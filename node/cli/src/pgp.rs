@@ -5,9 +5,9 @@ use std::{fs, io::Read as _, path::Path};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use strongroom_kit::encoding;
 
-use super::CliError;
+use super::{CliError, limited_input::limit_input};
 
-/// Maximum number of bytes read from a key file.
+/// Maximum size of a key file.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// Reads the key in each of `files`, in order.
@@ -29,7 +29,7 @@ pub(crate) fn read_public_key(file: &str) -> Result<String, CliError> {
     let mut content = Vec::new();
     let opened = fs::File::open(Path::new(file));
     opened
-        .and_then(|opened| opened.take(MAX_FILE_BYTES).read_to_end(&mut content))
+        .and_then(|opened| limit_input(opened, MAX_FILE_BYTES).read_to_end(&mut content))
         .map_err(|error| key_error(&error.to_string()))?;
 
     let Ok(text) = std::str::from_utf8(&content) else {
@@ -98,6 +98,19 @@ mod tests {
         }
         assert!(
             read_public_key("keybase:somebody").is_err() && read_public_key("/nowhere").is_err()
+        );
+    }
+
+    #[test]
+    fn an_oversized_key_is_rejected() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, vec![0x99_u8; (1 << 20) + 1]).unwrap();
+        let error = read_public_key(file.path().to_str().unwrap())
+            .err()
+            .unwrap();
+        assert!(
+            matches!(&error, CliError::Local(message) if message.ends_with("limit of 1 MiB")),
+            "{error:?}"
         );
     }
 }

@@ -1,9 +1,8 @@
 //! The `policy` commands, which manage ACL policies.
 
 use std::{
-    fs,
-    io::{self, Read as _},
-    path::PathBuf,
+    fs, io,
+    path::{Path, PathBuf},
 };
 
 use clap::{Args, Subcommand};
@@ -14,13 +13,14 @@ use strongroom_kit::case::Case as _;
 use super::{
     CliError, CommandContext,
     hcl::format_policy,
+    limited_input::limit_input,
     logical::ignore_not_found,
     options::{RunCommand, WithFormat, WithServer},
     output::{OrderedObject, OutputFormat, display_value},
     response,
 };
 
-/// Maximum number of bytes read from a policy file or standard input.
+/// Maximum size of a policy that is uploaded.
 const MAX_POLICY_BYTES: u64 = 4 << 20;
 
 /// `policy …`.
@@ -145,15 +145,7 @@ pub struct PolicyWriteCommand {
 impl RunCommand for PolicyWriteCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let (name, path) = name_and_path(&self.name);
-        let mut rules = String::new();
-        let input: &mut dyn io::Read = cx.input;
-        let read = if self.file.as_os_str() == "-" {
-            input.take(MAX_POLICY_BYTES).read_to_string(&mut rules)
-        } else {
-            let file = fs::File::open(&self.file);
-            file.and_then(|file| file.take(MAX_POLICY_BYTES).read_to_string(&mut rules))
-        };
-        read.map_err(|error| {
+        let rules = read_policy(&self.file, cx.input).map_err(|error| {
             let file = self.file.display();
             CliError::Remote(format!("Error opening policy file: {file}: {error}"))
         })?;
@@ -168,6 +160,15 @@ impl RunCommand for PolicyWriteCommand {
             .call(Method::PUT, &path, Some(&json!({ "policy": rules })))
             .map_err(|error| error.with_context("Error uploading policy"))?;
         cx.print(&format!("Success! Uploaded policy: {name}\n"))
+    }
+}
+
+/// Reads a policy from `file`, or from `stdin` if `file` is "-".
+fn read_policy(file: &Path, stdin: &mut dyn io::Read) -> io::Result<String> {
+    if file.as_os_str() == "-" {
+        io::read_to_string(limit_input(stdin, MAX_POLICY_BYTES))
+    } else {
+        io::read_to_string(limit_input(fs::File::open(file)?, MAX_POLICY_BYTES))
     }
 }
 
@@ -190,5 +191,22 @@ impl RunCommand for PolicyFmtCommand {
         fs::write(&self.file, rules)
             .map_err(|error| CliError::Local(format!("Error writing result: {file}: {error}")))?;
         cx.print(&format!("Success! Formatted policy: {file}\n"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_oversized_policy_is_rejected() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(MAX_POLICY_BYTES + 1).unwrap();
+        for path in [Path::new("-"), file.path()] {
+            let error = read_policy(path, &mut file.reopen().unwrap())
+                .err()
+                .unwrap();
+            assert!(error.to_string().ends_with("limit of 4 MiB"), "{error}");
+        }
     }
 }

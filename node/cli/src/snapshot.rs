@@ -97,7 +97,7 @@ impl RunCommand for SnapshotSaveCommand {
     }
 }
 
-/// The destination of a snapshot. A regular file is written as `NAME.part` and renamed when it is complete; a character device, FIFO or socket is written directly.
+/// The destination of a snapshot. A regular file is written as a new `NAME.part` with mode 0600, and renamed when it is complete; a character device, FIFO or socket is written directly.
 pub struct SnapshotOutputFile {
     pub file: File,
     partial_path: Option<PathBuf>,
@@ -126,8 +126,14 @@ impl SnapshotOutputFile {
             .to_owned();
         name.push(".part");
         let partial_path = path.with_file_name(name);
+        // Always create a new file: an existing one would keep its owner and permissions, and a symlink would be followed.
+        if let Err(error) = fs::remove_file(&partial_path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(error);
+        }
         Ok(Self {
-            file: options.create(true).truncate(true).open(&partial_path)?,
+            file: options.create_new(true).open(&partial_path)?,
             partial_path: Some(partial_path),
             path: path.to_owned(),
         })
@@ -543,6 +549,8 @@ fn format_size(size: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+
     use super::*;
 
     #[test]
@@ -557,5 +565,32 @@ mod tests {
         ] {
             assert_eq!(format_size(size), want);
         }
+    }
+
+    #[test]
+    fn a_leftover_partial_file_is_replaced_by_a_private_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, partial) = (dir.path().join("a.snap"), dir.path().join("a.snap.part"));
+        fs::write(&partial, "leftover").unwrap();
+        fs::set_permissions(&partial, fs::Permissions::from_mode(0o666)).unwrap();
+
+        let _output = SnapshotOutputFile::open(&path).unwrap();
+        let metadata = fs::metadata(&partial).unwrap();
+        assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
+        assert_eq!(metadata.len(), 0);
+    }
+
+    #[test]
+    fn a_symlink_in_place_of_the_partial_file_is_not_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, partial) = (dir.path().join("a.snap"), dir.path().join("a.snap.part"));
+        let target = dir.path().join("target");
+        fs::write(&target, "untouched").unwrap();
+        symlink(&target, &partial).unwrap();
+
+        let mut output = SnapshotOutputFile::open(&path).unwrap();
+        output.file.write_all(b"snapshot").unwrap();
+        assert!(fs::symlink_metadata(&partial).unwrap().is_file());
+        assert_eq!(fs::read_to_string(&target).unwrap(), "untouched");
     }
 }

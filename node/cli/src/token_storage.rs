@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use self::helper::TokenHelper;
 
-/// Maximum number of bytes read for a token, password or share from standard input or a token helper.
+/// Maximum size of a token, password or share from standard input or a token helper.
 pub(crate) const MAX_SECRET_BYTES: u64 = 64 << 10;
 
 const TOKEN_FILE_NAME: &str = ".vault-token";

@@ -30,6 +30,7 @@ mod google_seal;
 mod ignored_settings;
 mod json_limits;
 mod kms;
+mod limited_file;
 mod listener;
 mod load;
 mod log;

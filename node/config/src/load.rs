@@ -1,7 +1,6 @@
 //! Reads, merges and validates configuration files.
 
 use std::{
-    io::Read as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -12,6 +11,7 @@ use zeroize::Zeroizing;
 use super::{
     ServerConfig, ServerConfigError,
     check::build_config,
+    limited_file::read_limited_file,
     report::{ConfigDiagnostic, ConfigReport, ConfigWarning, SettingOrigin},
     syntax::{self, ConfigEntry, ConfigSource},
 };
@@ -216,15 +216,7 @@ fn parse_file(
 }
 
 fn read_text(path: &Path) -> Result<Zeroizing<String>, String> {
-    let read_error = |error: std::io::Error| format!("cannot be read: {error}");
-    let file = std::fs::File::open(path).map_err(read_error)?;
-    let mut bytes = Zeroizing::new(Vec::new());
-    file.take(MAX_FILE_BYTES + 1)
-        .read_to_end(&mut bytes)
-        .map_err(read_error)?;
-    if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err("is larger than 1 MiB".to_owned());
-    }
+    let bytes = read_limited_file(path, MAX_FILE_BYTES)?;
     match std::str::from_utf8(&bytes) {
         Ok(text) => Ok(Zeroizing::new(
             text.trim_start_matches('\u{feff}').to_owned(),

@@ -1,6 +1,6 @@
 //! Reads the PEM files of a listener: during validation, at startup, and on SIGHUP.
 
-use std::{io::Read as _, path::Path};
+use std::path::Path;
 
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
@@ -9,6 +9,8 @@ use strongroom_kit::{
     tls::{self, ClientVerifier, TlsSetupError},
 };
 use zeroize::Zeroizing;
+
+use crate::limited_file::read_limited_file;
 
 /// Far more than a bundle of all public CAs.
 const MAX_FILE_BYTES: u64 = 16 << 20;
@@ -75,14 +77,7 @@ fn describe_pem_error(path: &Path, error: PemError) -> String {
 
 /// Decodes lossily, because text between PEM blocks, such as bag attributes, may be in any encoding.
 fn read_pem_file(path: &Path) -> Result<Zeroizing<String>, String> {
-    let read_error = |error| format!("{} cannot be read: {error}", path.display());
-    let file = std::fs::File::open(path).map_err(read_error)?;
-    // Large enough for any key: growing the buffer would leave copies that are not zeroized.
-    let mut bytes = Zeroizing::new(Vec::with_capacity(64 << 10));
-    let mut file = file.take(MAX_FILE_BYTES + 1);
-    file.read_to_end(&mut bytes).map_err(read_error)?;
-    if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(format!("{} is larger than 16 MiB", path.display()));
-    }
+    let bytes = read_limited_file(path, MAX_FILE_BYTES)
+        .map_err(|reason| format!("{} {reason}", path.display()))?;
     Ok(Zeroizing::new(String::from_utf8_lossy(&bytes).into_owned()))
 }

@@ -6,6 +6,7 @@ use strongroom_base::environment::parse_bool;
 use zeroize::Zeroizing;
 
 use crate::{
+    limited_file::read_limited_file,
     report::{ConfigReport, SettingOrigin},
     section::{ConfigSection, WithOrigin},
     setting::Setting,
@@ -76,17 +77,6 @@ impl SealStanzaReader<'_> {
 
 /// Reads a file that contains a secret. `key` is the setting's name, for error messages.
 pub(super) fn read_secret_file(key: &str, path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
-    use std::io::Read as _;
-    let display_path = path.display();
-    let read_error =
-        |error: std::io::Error| format!("{key}: {display_path} cannot be read: {error}");
-    let file = std::fs::File::open(path).map_err(read_error)?;
-    let mut bytes = Zeroizing::new(Vec::new());
-    file.take(MAX_SECRET_FILE_BYTES + 1)
-        .read_to_end(&mut bytes)
-        .map_err(read_error)?;
-    if bytes.len() as u64 > MAX_SECRET_FILE_BYTES {
-        return Err(format!("{key}: {display_path} is too long"));
-    }
-    Ok(bytes)
+    read_limited_file(path, MAX_SECRET_FILE_BYTES)
+        .map_err(|reason| format!("{key}: {} {reason}", path.display()))
 }

@@ -72,7 +72,7 @@ pub enum TransitSealToken {
 impl std::fmt::Debug for TransitSealToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Inline(_) => f.write_str("Given(..)"),
+            Self::Inline(_) => f.write_str("Inline(..)"),
             Self::File(path) => write!(f, "{}", path.display()),
         }
     }
@@ -205,5 +205,25 @@ fn take_token(reader: &mut SealStanzaReader<'_>) -> Option<TransitSealToken> {
             reader.add_error(&configured.origin, message);
             None
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn debug_names_the_variant_and_omits_the_token() {
+        let token = TransitSealToken::inline("hvs.secret");
+        assert_eq!(format!("{token:?}"), "Inline(..)");
+    }
+
+    #[test]
+    fn the_error_for_an_oversized_token_file_names_the_limit() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(4097).unwrap();
+        let token = TransitSealToken::File(file.path().to_owned());
+        let want = format!("token: {} is larger than 4 KiB", file.path().display());
+        assert_eq!(token.read().err().unwrap(), want);
     }
 }

@@ -214,6 +214,16 @@ pub struct MetricsSnapshot {
     pub distributions: BTreeMap<MetricSeries, HistogramSnapshot>,
 }
 
+impl MetricsSnapshot {
+    /// The state when recording started, at `started_ms`.
+    pub(crate) fn at_start(started_ms: u64) -> Self {
+        Self {
+            timestamp_ms: started_ms,
+            ..Self::default()
+        }
+    }
+}
+
 /// All registered metrics, with their help texts and the snapshots of recent intervals.
 #[derive(Default)]
 pub struct MetricsRegistry {
@@ -332,12 +342,18 @@ impl MetricsRegistry {
         }
     }
 
-    /// The snapshots at the start and the end of the last complete interval.
-    pub(crate) fn last_interval(&self) -> Option<(MetricsSnapshot, MetricsSnapshot)> {
+    /// The snapshots at the start and the end of the last complete interval. The first interval starts at `started_ms`.
+    pub(crate) fn last_interval(
+        &self,
+        started_ms: u64,
+    ) -> Option<(MetricsSnapshot, MetricsSnapshot)> {
         let history = lock(&self.history);
         let end = history.back()?.clone();
         let begin = history.len().checked_sub(2).and_then(|i| history.get(i));
-        Some((begin.cloned().unwrap_or_default(), end))
+        let begin = begin
+            .cloned()
+            .unwrap_or_else(|| MetricsSnapshot::at_start(started_ms));
+        Some((begin, end))
     }
 
     /// The oldest snapshot in the history.
@@ -448,7 +464,7 @@ mod tests {
             values.iter().for_each(|value| times.record(*value));
             number.increment(values.len() as u64);
             registry.end_interval(interval as u64);
-            let (begin, end) = registry.last_interval().unwrap();
+            let (begin, end) = registry.last_interval(0).unwrap();
             let series = MetricSeries {
                 name: "a".to_owned(),
                 labels: Vec::new(),

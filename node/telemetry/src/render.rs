@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use strongroom_core::mounts::ROUTE_METRICS;
 
 use super::{
-    GaugeSample, MetricSeries, REGISTRY, aliases,
+    GaugeSample, MetricSeries, REGISTRY, aliases, process_start_ms,
     registry::{HistogramSnapshot, MetricsSnapshot, prometheus_chars},
 };
 
@@ -293,9 +293,13 @@ fn add_summary(
 
 /// Renders the last complete interval in the JSON format of go-metrics.
 pub fn render_json(gauges: &[GaugeSample], naming: &MetricNaming, now_ms: u64) -> Value {
-    let (begin, end) = REGISTRY.last_interval().unwrap_or_else(|| {
+    let started_ms = process_start_ms();
+    let (begin, end) = REGISTRY.last_interval(started_ms).unwrap_or_else(|| {
         // The first interval has not ended yet, so report everything since startup.
-        (MetricsSnapshot::default(), REGISTRY.snapshot(now_ms))
+        (
+            MetricsSnapshot::at_start(started_ms),
+            REGISTRY.snapshot(now_ms),
+        )
     });
     json_page(gauges, naming, &begin, &end)
 }
@@ -480,6 +484,28 @@ mod tests {
         let refused = &page["Counters"][0];
         assert_eq!(refused["Count"], 3);
         assert_eq!(refused["Labels"]["why"], "a\"b");
+    }
+
+    #[test]
+    fn before_any_interval_has_ended_the_page_starts_with_the_process() {
+        let started_ms = process_start_ms();
+        let page = render_json(&[], &naming(None), started_ms + 1000);
+        assert_eq!(page["Timestamp"], format_go_timestamp(started_ms));
+    }
+
+    #[test]
+    fn the_first_interval_starts_with_the_process() {
+        const STARTED_MS: u64 = 1_795_455_635_000;
+        let registry: &'static MetricsRegistry = Box::leak(Box::default());
+        let metadata = Metadata::new("", metrics::Level::INFO, None);
+        let counter = RegistryRecorder(registry).register_counter(&Key::from_name("a"), &metadata);
+        counter.increment(6);
+        registry.end_interval(STARTED_MS + 2000);
+
+        let (begin, end) = registry.last_interval(STARTED_MS).unwrap();
+        let page = json_page(&[], &naming(None), &begin, &end);
+        assert_eq!(page["Timestamp"], "2026-11-23 17:40:35 +0000 UTC");
+        assert_eq!(page["Counters"][0]["Rate"], 3.0);
     }
 
     #[test]

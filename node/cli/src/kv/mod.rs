@@ -443,14 +443,19 @@ fn read_modify_write(
         .and_then(Value::as_object)
         .cloned()
         .ok_or_else(|| CliError::Remote(format!("No data found at {path}")))?;
-    data.extend(changes);
-    data.retain(|_, value| !value.is_null());
+    apply_changes(&mut data, changes);
     let current_version = latest.pointer("/data/metadata/version");
     let cas = cas.or_else(|| current_version.and_then(Value::as_i64));
     let response = api.call(Method::PUT, path, Some(&write_body(&data, cas)));
     let response =
         response.map_err(|error| error.with_context(&format!("Error writing data to {path}")))?;
     Ok(response.unwrap_or_default())
+}
+
+/// Sets the fields in `changes`, and removes those whose change is null. Other fields stay as they are, even if they are null.
+fn apply_changes(data: &mut Map<String, Value>, changes: Map<String, Value>) {
+    data.retain(|name, _| changes.get(name) != Some(&Value::Null));
+    data.extend(changes.into_iter().filter(|(_, value)| !value.is_null()));
 }
 
 /// `kv list`.
@@ -491,5 +496,22 @@ impl RunCommand for KvEnableVersioningCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
         let body = json!({ "options": { "version": "2" } });
         mounts::send_tune(cx, MountCommandKind::Secrets, &self.mount, &body)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_patch_removes_only_the_fields_that_it_names() {
+        let object = |value: Value| value.as_object().unwrap().clone();
+        let mut data = object(json!({"kept": null, "removed": 1, "changed": null}));
+        let changes = json!({"removed": null, "absent": null, "changed": 2, "added": 3});
+        apply_changes(&mut data, object(changes));
+        assert_eq!(
+            data,
+            object(json!({"kept": null, "changed": 2, "added": 3}))
+        );
     }
 }

@@ -15,6 +15,7 @@ use zeroize::Zeroizing;
 
 use super::MAX_SECRET_BYTES;
 use super::is_not_found;
+use crate::limited_input::limit_input;
 
 pub(super) struct TokenHelper {
     program: PathBuf,
@@ -53,9 +54,19 @@ impl TokenHelper {
         let mut child = self.spawn("get", Stdio::null(), Stdio::piped())?;
         let mut token = Zeroizing::new(String::new());
         let output = child.stdout.take();
-        let read = output.map(|output| output.take(MAX_SECRET_BYTES).read_to_string(&mut token));
-        self.wait_for_success("get", child)?;
-        read.transpose().map(|_| token)
+        let read =
+            output.map(|output| limit_input(output, MAX_SECRET_BYTES).read_to_string(&mut token));
+        let exited = self.wait_for_success("get", child);
+        match read.transpose() {
+            // This takes precedence, because the closed pipe may have made the helper fail.
+            Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+                let program = self.program.display();
+                Err(io::Error::other(format!(
+                    "reading from the token helper \"{program} get\": {error}"
+                )))
+            }
+            read => exited.and(read).map(|_| token),
+        }
     }
 
     pub(super) fn store(&self, token: &str) -> io::Result<()> {
@@ -127,4 +138,20 @@ fn parse_token_helper(text: &str) -> Result<Option<String>, String> {
         program = Some(path);
     }
     Ok(program.filter(|path| !path.is_empty()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn oversized_output_is_rejected() {
+        // `yes get` prints until its output is closed.
+        let helper = TokenHelper {
+            program: "yes".into(),
+            address: None,
+        };
+        let error = helper.get().err().unwrap();
+        assert!(error.to_string().ends_with("limit of 64 KiB"), "{error}");
+    }
 }

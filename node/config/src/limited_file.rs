@@ -1,0 +1,43 @@
+//! Reads a file with a size limit. An oversized file is an error, and is never truncated.
+
+use std::{fs::File, io::Read as _, path::Path};
+
+use zeroize::Zeroizing;
+
+/// Large enough for any key: growing the buffer would leave copies that are not zeroized.
+const INITIAL_CAPACITY: usize = 64 << 10;
+
+/// Reads the file at `path`, which may have up to `max_bytes`, a whole number of KiB. The error continues a sentence that starts with the file's name.
+pub(crate) fn read_limited_file(path: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8>>, String> {
+    let mut bytes = Zeroizing::new(Vec::with_capacity(INITIAL_CAPACITY));
+    File::open(path)
+        .and_then(|file| file.take(max_bytes + 1).read_to_end(&mut bytes))
+        .map_err(|error| format!("cannot be read: {error}"))?;
+    if bytes.len() as u64 <= max_bytes {
+        return Ok(bytes);
+    }
+    Err(match max_bytes >> 20 {
+        0 => format!("is larger than {} KiB", max_bytes >> 10),
+        mebibytes => format!("is larger than {mebibytes} MiB"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_may_reach_the_limit_but_not_exceed_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (limit, want) in [
+            (4 << 10, "is larger than 4 KiB"),
+            (1 << 20, "is larger than 1 MiB"),
+        ] {
+            file.as_file().set_len(limit).unwrap();
+            let bytes = read_limited_file(file.path(), limit).unwrap();
+            assert_eq!(bytes.len() as u64, limit);
+            file.as_file().set_len(limit + 1).unwrap();
+            assert_eq!(read_limited_file(file.path(), limit).err().unwrap(), want);
+        }
+    }
+}
