@@ -5,7 +5,7 @@ use strongroom_kit::{
     Cx, Data, Failure, NamePath, StoredRecord, case::Case as _, table::is_generic_name,
 };
 
-/// The `T` of this name, which may come from anybody.
+/// Finds the record with this name, ignoring case. `name` may be untrusted: an invalid one finds nothing.
 pub(crate) async fn find<T: StoredRecord>(cx: Cx<'_>, name: &str) -> Result<Option<T>, Failure> {
     if !is_generic_name(name) {
         return Ok(None);

@@ -1,8 +1,8 @@
-//! Refuses a request that does not meet a condition.
+//! Rejects a request that does not meet a condition.
 
 use strongroom_kit::Failure;
 
-/// A 400 that says `otherwise`, unless it holds.
+/// Fails with status 400 and `message` unless `condition` holds.
 pub(crate) fn require(condition: bool, message: &str) -> Result<(), Failure> {
     if condition {
         Ok(())

@@ -1,9 +1,9 @@
-//! What `aws`, `azure` and `gcp` share: the cloud says who a client is, and a role says whether that one is admitted.
+//! Code shared by `aws`, `azure` and `gcp`: the cloud provider identifies a client, and a role decides whether it may log in.
 //!
 //! Invariants
-//! - A bound is compared with what the cloud has said or signed, never with what a client says beside it.
-//! - A bound that cannot be checked is never passed over: either the role is refused, or every login by it.
-//! - A token is renewed only while its role still admits the client and gives the same policies.
+//! - A bound is compared with what the provider has reported or signed, never with the client's other request fields.
+//! - A bound that cannot be checked is never ignored: either the role is rejected, or every login with it is.
+//! - A token is renewed only while its role still admits the client and grants the same policies.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -30,11 +30,11 @@ pub(crate) mod api;
 #[cfg(test)]
 pub(crate) mod tests;
 
-/// Unit tests have their own, so that they never use the machine's identity.
+/// Unit tests have their own environment, so that they never use the host's identity.
 #[cfg(test)]
 pub(crate) use tests::environment;
 
-/// A variable of the process, for the server's own credentials.
+/// Reads a non-empty environment variable, for the server's own credentials.
 #[cfg(not(test))]
 pub(crate) fn environment(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
@@ -52,15 +52,15 @@ pub(crate) const UNSUPPORTED_ENTERPRISE_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::refused("rotation_schedule", NO_ROTATION),
     UnsupportedField::refused("rotation_window", NO_ROTATION),
 ];
-/// An older name that Vault does not have on every role, and so never returns.
+/// A deprecated field name that Vault does not have on every role, so it is accepted but never returned.
 pub(crate) const NUM_USES_ALIAS: &[(&str, &str)] = &[("num_uses", "token_num_uses")];
 
-/// As `renamed!`. The older names are stored, and so returned, from feature level 2 on.
+/// Like `renamed!`, but the deprecated fields are stored, and therefore returned, only from feature level 2 on and only if they differ from their default.
 macro_rules! older_names {
     ($cx:ident, $change:ident, $settings:ident: $($old:ident $new:ident),+) => {
         renamed!($change, $settings: $($old $new),+);
-        let is_policy_stored = $crate::cloud::has_feature_level_2($cx);
-        $($settings.$old.take_if(|value| !is_policy_stored || $crate::cloud::is_default(value));)+
+        let stores_older_names = $crate::cloud::has_feature_level_2($cx);
+        $($settings.$old.take_if(|value| !stores_older_names || $crate::cloud::is_default(value));)+
     };
 }
 pub(crate) use older_names;
@@ -73,7 +73,7 @@ pub(crate) fn has_feature_level_2(cx: Cx<'_>) -> bool {
     cx.store.feature_level() >= Feature::VaultSettings.level()
 }
 
-/// For a setting that restricts nothing and cannot be stored at feature level 1: there it is dropped with a warning.
+/// Below feature level 2, clears `value` and adds a warning. Only for settings that restrict nothing and cannot be stored at level 1.
 pub(crate) fn drop_below_feature_level_2<T>(
     cx: Cx<'_>,
     name: &str,
@@ -122,7 +122,7 @@ pub(crate) async fn read_role<R: CloudRole + JsonSchema>(
     )?)
 }
 
-/// The claims of `token`, if a key of `source` has signed it. An outage is a 5xx.
+/// Returns the claims of `token` if a key of `source` signed it. An outage is a 5xx error.
 pub(crate) async fn verify_signature(
     source: &JwtKeySource<'_>,
     token: &UnverifiedJwt<'_>,
@@ -135,18 +135,18 @@ pub(crate) async fn verify_signature(
         })
 }
 
-/// A role of one of the clouds' methods.
+/// A role of the AWS, Azure or Google Cloud auth method.
 pub(crate) trait CloudRole: StoredRecord + Default {
-    /// What the cloud has said of who logs in. It is kept with the token, so it holds no secret.
+    /// The client's identity as the provider reported it. It is stored with the token, so it must hold no secret.
     type Client: Serialize + DeserializeOwned;
 
     /// Fails with the first bound that does not hold.
     fn check_bounds(&self, client: &Self::Client) -> Result<(), Failure>;
 
-    /// How its tokens shall be.
+    /// The settings of the tokens that the role issues.
     fn grant_token_settings(&self) -> TokenSettings;
 
-    /// Its fields as a read returns them.
+    /// The role's fields as a read returns them.
     fn response_fields(&self) -> Result<Map<String, Value>, Failure> {
         fields::to_object(self)
     }
@@ -162,7 +162,7 @@ pub(crate) struct CloudJwtLoginRequest {
     pub(crate) jwt: Secret,
 }
 
-/// The role that a login names.
+/// Loads the role that a request names, or fails with status 400.
 pub(crate) async fn require_role<R: CloudRole>(cx: Cx<'_>, name: &str) -> Result<R, Failure> {
     if name.is_empty() {
         return Err(Failure::bad_request("role is required"));
@@ -171,7 +171,7 @@ pub(crate) async fn require_role<R: CloudRole>(cx: Cx<'_>, name: &str) -> Result
     role.ok_or_else(|| Failure::bad_request("invalid role name"))
 }
 
-/// Whose login it would be.
+/// Returns the name of the role that a login request is for, or an empty string if it does not exist.
 pub(crate) async fn resolve_role_name<R: CloudRole>(
     cx: Cx<'_>,
     CloudJwtLoginRequest { role, .. }: CloudJwtLoginRequest,
@@ -180,7 +180,7 @@ pub(crate) async fn resolve_role_name<R: CloudRole>(
     Ok(stored_role.map_or_else(String::new, |_| role.fold_case()))
 }
 
-/// A login by the role `name`, if that admits the client. Names and metadata are for the method to add.
+/// Checks the client's address and the bounds of the role `name`, and returns the grant. The auth method adds the display name, alias and metadata.
 pub(crate) fn authorize_login<R: CloudRole>(
     cx: Cx<'_>,
     name: &str,
@@ -204,10 +204,11 @@ pub(crate) fn authorize_login<R: CloudRole>(
     })
 }
 
-/// What a login has kept.
+/// The data that a login stores with its token for renewals.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct CloudRenewalData {
     role: String,
+    /// The [`CloudRole::Client`] as JSON.
     client: String,
     policies: String,
 }
@@ -230,7 +231,7 @@ pub(crate) async fn renew<R: CloudRole>(
     Ok(token)
 }
 
-/// Refuses a `bound_*` field that neither this role nor Vault's has. A mere warning about a misspelled bound would leave the role open.
+/// Rejects a `bound_*` field that neither this role nor Vault's has. A mere warning about a misspelled bound would leave the role open.
 pub(crate) fn reject_unknown_bounds<R: CloudRole>(
     cx: Cx<'_>,
     change: &PartialUpdate<R>,
@@ -239,7 +240,7 @@ pub(crate) fn reject_unknown_bounds<R: CloudRole>(
     cx.request.fields.reject_unsupported(is_unknown)
 }
 
-/// Whether there is no bound, or `value` is known and in it.
+/// Whether `bound` is empty, or contains the non-empty `value` ignoring case.
 pub(crate) fn satisfies_bound(bound: &[String], value: &str) -> bool {
     bound.is_empty()
         || (!value.is_empty()
@@ -248,7 +249,7 @@ pub(crate) fn satisfies_bound(bound: &[String], value: &str) -> bool {
                 .any(|allowed| allowed.eq_ignore_ascii_case(value)))
 }
 
-/// The text at a JSON pointer; empty: there is none.
+/// The string at a JSON pointer, or an empty string if there is none.
 pub(crate) fn string_claim<'a>(claims: &'a Value, pointer: &str) -> &'a str {
     claims
         .pointer(pointer)
@@ -256,9 +257,9 @@ pub(crate) fn string_claim<'a>(claims: &'a Value, pointer: &str) -> &'a str {
         .unwrap_or_default()
 }
 
-/// The metadata that operators can choose from.
+/// The metadata fields that operators can select.
 pub(crate) struct MetadataFieldSet {
-    /// What `default` stands for.
+    /// The fields that the value `default` selects.
     pub(crate) defaults: &'static [&'static str],
     pub(crate) optional: &'static [&'static str],
 }
@@ -271,7 +272,7 @@ impl MetadataFieldSet {
             .collect()
     }
 
-    /// Checks what was chosen in `field`, and spells `default` out.
+    /// Validates the selection in the setting `field`, and expands `default`.
     pub(crate) fn normalize_selection(
         &self,
         field: &str,
@@ -294,7 +295,7 @@ impl MetadataFieldSet {
     }
 }
 
-/// Those of `all` metadata that are wanted and known.
+/// Keeps the entries of `metadata` that are selected and not empty.
 pub(crate) fn select_metadata(mut metadata: StringMap, selected: &[String]) -> StringMap {
     metadata.retain(|name, value| selected.contains(name) && !value.is_empty());
     metadata

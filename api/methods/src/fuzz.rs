@@ -1,6 +1,6 @@
-//! Fuzz targets for `deploy/fuzz`: valid inputs, and what must hold for any other.
+//! Fuzz targets for `deploy/fuzz`: valid seed inputs, and the properties that must hold for any input.
 
-/// Returns valid inputs; checks one input, and returns whether the parser accepted it.
+/// A function that returns valid seed inputs, and one that checks an input and returns whether the parser accepted it.
 pub type AuthFuzzTarget = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
 /// JWTs, key sets and PEM keys.
@@ -15,8 +15,8 @@ pub const AWS: &[AuthFuzzTarget] = crate::aws::ec2::fuzz::PARSERS;
 #[test]
 fn every_parser_accepts_its_seeds() {
     for (parser, (seeds, check)) in [JOSE, DER, LDAP, AWS].concat().into_iter().enumerate() {
-        for (at, seed) in seeds().iter().enumerate() {
-            assert!(check(seed), "parser {parser}, seed {at}");
+        for (index, seed) in seeds().iter().enumerate() {
+            assert!(check(seed), "parser {parser}, seed {index}");
         }
     }
 }

@@ -1,6 +1,6 @@
-//! What `strongroom operator import` stores and no endpoint can: IDs, hashes, times, and settings whose endpoint calls another system.
+//! Lets `strongroom operator import` store what no endpoint can: IDs, hashes, times, and settings whose endpoint calls another system.
 //!
-//! Invariant: nothing here calls another system. `fields` are those of the endpoint, and pass its other checks.
+//! Invariant: nothing here calls another system. Each `fields` parameter holds the endpoint's request fields, and must pass its other checks.
 
 use strongroom_kit::{
     Failure, Params, PartialUpdate, RequestFields, case::Case as _, fields::RawField,
@@ -23,7 +23,7 @@ pub use crate::{
     userpass::import_user as userpass_user,
 };
 
-/// `fields` as a handler takes them. An unknown one is an error.
+/// Parses `fields` into a handler's parameters. An unknown field is an error.
 pub(crate) fn parse_fields<A: Params>(fields: &RequestFields) -> Result<A, Failure> {
     let raw_fields = fields
         .iter()
@@ -38,7 +38,7 @@ pub(crate) fn parse_fields<A: Params>(fields: &RequestFields) -> Result<A, Failu
     Ok(parsed)
 }
 
-/// A write of `fields` to the object `name`.
+/// Parses `fields` as a write request for the object `name`.
 pub(crate) fn parse_change<T>(
     name: &str,
     fields: &RequestFields,
@@ -51,7 +51,7 @@ where
     Ok(change)
 }
 
-/// `name` in lower case, if a path can contain it.
+/// Returns `name` in lowercase, or fails if it is not valid in a path.
 pub(crate) fn normalize_name(name: &str) -> Result<String, Failure> {
     require(is_generic_name(name), "its name is not valid in Strongroom")?;
     Ok(name.fold_case())

@@ -1,6 +1,6 @@
 //! The auth methods of Strongroom: each is a table of endpoints, written with the kit.
 //!
-//! In: requests below `auth/<mount>/`. Out: answers, and for a login a [`LoginGrant`](strongroom_kit::LoginGrant), of which the API makes a token.
+//! Input: requests below `auth/<mount>/`. Output: responses and, for a login, a [`LoginGrant`](strongroom_kit::LoginGrant) from which the API issues a token.
 #![cfg_attr(
     test,
     allow(

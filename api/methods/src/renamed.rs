@@ -1,8 +1,11 @@
-//! The older names of token settings.
+//! Supports the deprecated names of token settings.
 
-/// For settings whose `token_*` fields had other names once: see [`PartialUpdate::renamed`](strongroom_kit::PartialUpdate::renamed).
+/// Keeps each deprecated field in sync with its replacement, given as `old new` pairs. See [`PartialUpdate::sync_renamed_field`](strongroom_kit::PartialUpdate::sync_renamed_field).
 macro_rules! renamed {
     ($change:ident, $settings:ident: $($old:ident $new:ident),+) => {
-        $($change.sync_renamed_field((stringify!($old), &mut $settings.$old), (stringify!($new), &mut $settings.$new));)+
+        $($change.sync_renamed_field(
+            (stringify!($old), &mut $settings.$old),
+            (stringify!($new), &mut $settings.$new),
+        );)+
     };
 }

@@ -1,7 +1,7 @@
 //! Login checks that Vault has and version 0.2.0 lacked. They apply to what is created or imported by a later version, so that an upgrade
 //! locks no client out. The mount option `strict_logins` overrides that.
 //!
-//! The markers are rows of their own, which version 0.2.0 never reads, so they are written at every feature level.
+//! The markers are separate storage entries, which version 0.2.0 never reads, so they are written at every feature level.
 
 use strongroom_kit::{Cx, Failure, store::empty_value};
 

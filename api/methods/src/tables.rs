@@ -22,13 +22,13 @@ static TABLES: LazyLock<[Endpoints; 11]> = LazyLock::new(|| {
     ]
 });
 
-/// What answers below a mount of type `kind`.
+/// The endpoints of the auth method with this mount type, or `None` if there is none.
 #[must_use]
 pub fn table(mount_type: &str) -> Option<&'static Endpoints> {
     TABLES.iter().find(|table| table.name == mount_type)
 }
 
-/// The types of mounts there are.
+/// The mount types of all auth methods in this crate.
 pub fn kinds() -> impl Iterator<Item = &'static str> {
     TABLES.iter().map(|table| table.name)
 }

@@ -1,11 +1,10 @@
-//! The index of secret IDs by expiry, at `due/<day>/<minute>/<folder of the role>.<accessor>`. A row without an accessor stands for all
-//! that a removed role has left.
+//! The index of secret IDs by expiry time, at `due/<day>/<minute>/<role folder>.<accessor>`. An entry without an accessor stands for all remaining secret IDs of a deleted role.
 
 use strongroom_kit::{Cx, store::empty_value};
 
 pub(super) const EXPIRY_INDEX_FOLDER: &str = "due";
 
-/// Digits enough that the order of paths is that of time.
+/// The index folder for the minute that contains `ms`. Zero-padded, so that paths sort by time.
 pub(super) fn minute_folder(ms: u64) -> String {
     let minutes = ms / 60_000;
     format!(
@@ -23,7 +22,7 @@ fn index_path(storage_key: &str, expires_ms: u64) -> String {
     )
 }
 
-/// Will have the secret id at `place` removed.
+/// Schedules the removal of the secret ID at `storage_key`. Does nothing if `expires_ms` is 0, which means that it never expires.
 pub(super) fn schedule_removal(cx: Cx<'_>, storage_key: &str, expires_ms: u64) {
     if expires_ms > 0 {
         cx.store.write(
@@ -34,7 +33,7 @@ pub(super) fn schedule_removal(cx: Cx<'_>, storage_key: &str, expires_ms: u64) {
     }
 }
 
-/// Cancels that removal.
+/// Reverts [`schedule_removal`].
 pub(super) fn cancel_removal(cx: Cx<'_>, storage_key: &str, expires_ms: u64) {
     if expires_ms > 0 {
         cx.store

@@ -1,4 +1,4 @@
-//! Imported roles and secret IDs.
+//! Imports AppRole roles and secret IDs from another server.
 
 use strongroom_kit::{
     Cx, Failure, RequestFields, Seconds, Secret, StoredRecord, addresses, fields::StringMap,
@@ -8,7 +8,7 @@ use strongroom_kit::{
 use super::{AppRole, AppRoleSettings, expiry, save_role, secret_id::SecretIdRecord};
 use crate::{check::require, import, strict_logins};
 
-/// Where the secret IDs of an imported role go.
+/// The storage folder for the secret IDs of an imported role.
 pub struct RoleFolder(String);
 
 /// A secret ID of which only the HMAC is known.
@@ -17,25 +17,25 @@ pub struct ImportedSecretId {
     pub hmac: Vec<u8>,
     /// The accessor that clients know.
     pub accessor: String,
-    /// Addresses that it may be used from; none: all.
+    /// CIDR blocks from which the secret ID can be used. Empty allows any address.
     pub cidr_list: Vec<String>,
-    /// Addresses that its tokens may be used from; none: the role's.
+    /// CIDR blocks from which its tokens can be used. Empty uses the role's.
     pub token_bound_cidrs: Vec<String>,
     /// Metadata of its tokens.
     pub metadata: StringMap,
-    /// Remaining logins; 0: any number.
+    /// Remaining logins. 0 means unlimited.
     pub num_uses: u64,
     /// The TTL that it was created with, in seconds.
     pub ttl: u64,
-    /// Milliseconds since the Unix epoch, as are the other times.
+    /// Creation time in milliseconds since the Unix epoch, the unit of all times here.
     pub created_ms: u64,
-    /// When its uses last changed.
+    /// When `num_uses` last changed.
     pub updated_ms: u64,
-    /// 0: never.
+    /// Expiry time. 0 means that the secret ID never expires.
     pub expires_ms: u64,
 }
 
-/// Creates a role whose secret IDs are hashed with `key`. The caller sees to it that role IDs are unique.
+/// Creates a role whose secret IDs are hashed with `hmac_key`. The caller must ensure that role IDs are unique.
 pub async fn role(
     cx: Cx<'_>,
     name: &str,
@@ -64,6 +64,7 @@ pub fn secret_id(cx: Cx<'_>, role: &RoleFolder, imported: ImportedSecretId) -> R
         is_generic_name(&imported.accessor) && !imported.accessor.contains('.'),
         "the accessor is not valid",
     )?;
+
     let hmac_prefix = imported.hmac.first_chunk::<16>();
     let hmac_prefix = hmac_prefix.ok_or_else(|| Failure::bad_request("the HMAC is too short"))?;
     let storage_key = format!("{}/{}", role.0, random::uuid_from_bytes(*hmac_prefix));
@@ -79,11 +80,12 @@ pub fn secret_id(cx: Cx<'_>, role: &RoleFolder, imported: ImportedSecretId) -> R
         imported_accessor: imported.accessor,
     };
     cx.store.put(&storage_key, &record)?;
+
     expiry::schedule_removal(cx, &storage_key, record.expires_ms);
-    if let Some(storage_key) = record.accessor_link_key(&storage_key) {
-        let path = format!("{}/{storage_key}", <SecretIdRecord as StoredRecord>::FOLDER);
+    if let Some(link_key) = record.accessor_link_key(&storage_key) {
+        let path = format!("{}/{link_key}", <SecretIdRecord as StoredRecord>::FOLDER);
         cx.store.write(path, Some(empty_value()), false);
-        expiry::schedule_removal(cx, &storage_key, record.expires_ms);
+        expiry::schedule_removal(cx, &link_key, record.expires_ms);
     }
     Ok(())
 }

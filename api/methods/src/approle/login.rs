@@ -1,7 +1,6 @@
-//! Logins of programs.
+//! AppRole login and token renewal.
 //!
-//! Two reads find everything, and nothing is written unless the secret id is good for a limited number of logins. Such a login counts only
-//! if no other login has used the secret id since it was read: that is what a transaction is.
+//! A login takes two reads, and writes only if the secret ID has a limited number of uses. That write is transactional: it commits only if no other login has used the secret ID since it was read.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -33,6 +32,7 @@ pub(super) async fn login(
     if role_id.trim().is_empty() {
         return Err(Failure::bad_request("missing role_id"));
     }
+
     let role = cx
         .store
         .get::<AppRole>(&role_storage_key(&role_id)?)
@@ -66,7 +66,7 @@ pub(super) async fn login(
     })
 }
 
-/// Whose login it would be.
+/// Returns the name of the role that a login request is for, or an empty string if the role ID is unknown.
 pub(super) async fn resolve_role_name(
     cx: Cx<'_>,
     AppRoleLoginRequest { role_id, .. }: AppRoleLoginRequest,
@@ -78,7 +78,7 @@ pub(super) async fn resolve_role_name(
     Ok(role.map_or_else(String::new, |role| role.name))
 }
 
-/// What the secret id says, which is good for one login less then.
+/// Validates the secret ID, consumes one use if its uses are limited, and returns its record.
 async fn consume_secret_id(
     cx: Cx<'_>,
     role: &AppRole,
@@ -91,16 +91,19 @@ async fn consume_secret_id(
         .find_secret_id(cx, secret_id)
         .await?
         .ok_or_else(invalid_credentials)?;
+
     if !addresses::is_subset(
         &entry.record.cidr_list,
         &role.settings.secret_id_bound_cidrs,
     ) && strict_logins::applies(cx, &role.name).await?
     {
         return Err(Failure::bad_request(
-            "the secret ID's cidr_list is no longer within the role's secret_id_bound_cidrs; issue a new secret ID",
+            "the secret ID's cidr_list is no longer within the role's secret_id_bound_cidrs; \
+             issue a new secret ID",
         ));
     }
     check_source_address(cx, &entry.record.cidr_list, "secret ID")?;
+
     match entry.record.num_uses {
         0 => {}
         1 => entry.destroy(cx),
@@ -123,13 +126,13 @@ fn check_source_address(cx: Cx<'_>, cidrs: &[String], subject: &str) -> Result<(
     )))
 }
 
-/// What a login has kept.
+/// The data that a login stores with its token for renewals.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct AppRoleRenewalData {
     role_name: String,
 }
 
-/// A token lives on as its role says now.
+/// Renews a token with the role's current token settings.
 pub(super) async fn renew(
     cx: Cx<'_>,
     AppRoleRenewalData { role_name }: AppRoleRenewalData,

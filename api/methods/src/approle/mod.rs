@@ -1,11 +1,10 @@
-//! AppRole: programs log in with a role id and a secret id.
+//! The AppRole auth method: applications log in with a role ID and a secret ID.
 //!
-//! Stored: a [`AppRole`] under the hash of its role id, which is what a login knows, and that hash under the role's name; and what its secret
-//! ids may do, see `secret_id.rs`.
+//! Storage: each [`AppRole`] is stored under the hash of its role ID, because a login knows only that ID. The hash is stored under the role's name. For secret IDs, see `secret_id.rs`.
 //!
 //! Invariants
-//! - A role id belongs to one role.
-//! - A caller that may change one setting, through its own path, changes no other.
+//! - A role ID belongs to one role.
+//! - A request to the path of a single setting changes no other setting.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -17,7 +16,7 @@ use strongroom_kit::{
     delete,
     fields::{from_object, to_object},
     list, list_records,
-    random::{self, hmac_uuid as hmac},
+    random::{self, hmac_uuid},
     read,
     settings::{UNSUPPORTED, normalize_policies},
     store::warning,
@@ -34,7 +33,7 @@ mod secret_id;
 mod tests;
 mod tidy;
 
-/// OpenBao declares them for every operation of the path.
+/// OpenBao declares these fields for every operation on `role/{name}/secret-id`.
 const IGNORED_PAGINATION_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::ignored("after", "it applies only to list requests"),
     UnsupportedField::ignored("limit", "it applies only to list requests"),
@@ -105,11 +104,11 @@ with_token_settings! {
 struct AppRole {
     name: String,
     role_id: String,
-    /// Where its secret ids are. No other role ever has it: when the role is gone, they are out of reach.
+    /// The storage folder of the role's secret IDs. It is never reused, so deleting the role makes them unreachable.
     folder: String,
-    /// Gives secret ids their accessors.
+    /// The HMAC key that derives the accessor of a secret ID.
     key: Secret,
-    /// `role_id` is not set here.
+    /// `settings.role_id` is always `None`; the `role_id` field above holds the value.
     settings: AppRoleSettings,
     /// Some of its secret IDs may have an imported accessor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -121,7 +120,7 @@ impl StoredRecord for AppRole {
     const WRAPPED: bool = true;
 }
 
-/// Where the role of a name is stored.
+/// The storage key of a role, stored under the role's name.
 #[derive(Serialize, Deserialize)]
 struct AppRoleStorageKey(String);
 
@@ -129,9 +128,9 @@ impl StoredRecord for AppRoleStorageKey {
     const FOLDER: &str = "role";
 }
 
-/// Where the role with this id is stored: ids can hold any character.
+/// The storage key of the role with this ID. It is a hash because role IDs can contain any character.
 fn role_storage_key(role_id: &str) -> Result<String, Failure> {
-    hmac("role id", role_id)
+    hmac_uuid("role id", role_id)
 }
 
 impl AppRole {
@@ -155,7 +154,7 @@ impl AppRoleSettings {
         }
     }
 
-    /// With what `change` says.
+    /// Returns these settings with `change` applied, keeping deprecated fields in sync with their replacements.
     fn with_change(&self, change: &PartialUpdate<Self>) -> Result<Self, Failure> {
         let mut updated = change.apply_to(Some(self.clone()))?;
         updated.policies.iter_mut().for_each(normalize_policies);
@@ -170,14 +169,14 @@ impl AppRoleSettings {
         Ok(updated)
     }
 
-    /// The fields of these names.
+    /// Returns the named fields as a JSON object.
     fn select_fields(&self, names: &[&str]) -> Result<Map<String, Value>, Failure> {
         let mut fields = to_object(self)?;
         fields.retain(|name, _| names.contains(&name.as_str()));
         Ok(fields)
     }
 
-    /// With the fields of these names as `other` has them.
+    /// Returns these settings with the named fields taken from `other`.
     fn with_fields_from(&self, names: &[&str], other: &Self) -> Result<Self, Failure> {
         let mut fields = to_object(self)?;
         fields.retain(|name, _| !names.contains(&name.as_str()));
@@ -186,7 +185,7 @@ impl AppRoleSettings {
     }
 }
 
-/// The role of this name, in whatever case it is written.
+/// Finds a role by name, ignoring case.
 async fn find_role(cx: Cx<'_>, name: &str) -> Result<Option<AppRole>, Failure> {
     match cx.store.get::<AppRoleStorageKey>(&name.fold_case()).await? {
         Some(AppRoleStorageKey(storage_key)) => cx.store.get(&storage_key).await,
@@ -199,7 +198,7 @@ async fn require_role(cx: Cx<'_>, name: &str) -> Result<AppRole, Failure> {
     find_role(cx, name).await?.ok_or_else(missing)
 }
 
-/// Stores `role` with new settings, if they are in order.
+/// Validates `settings` and stores `role` with them.
 async fn save_role(
     cx: Cx<'_>,
     mut role: AppRole,
@@ -213,6 +212,7 @@ async fn save_role(
             "the role needs at least one constraint: bind_secret_id or bound CIDR blocks",
         ));
     }
+
     let old_storage_key = role_storage_key(&role.role_id)?;
     if let Some(role_id) = settings.role_id.take() {
         role.role_id = role_id.trim().to_owned();
@@ -228,9 +228,11 @@ async fn save_role(
     if storage_key != old_storage_key {
         cx.store.remove::<AppRole>(&old_storage_key);
     }
+
     role.settings = settings;
     cx.store.put(&storage_key, &role)?;
     cx.store.put(&role.name, &AppRoleStorageKey(storage_key))?;
+
     if role.settings.token_max_ttl.0 > cx.request.mount.max_lease_ttl {
         return warning(
             "token_max_ttl exceeds the mount's maximum TTL, which limits the tokens instead",
@@ -312,7 +314,7 @@ async fn write_role_id(
     save_role(cx, role, settings).await
 }
 
-/// Fields that a path `role/<name>/<setting>` is about.
+/// The fields that the request's path, `role/<name>/<setting>`, refers to.
 fn setting_fields(cx: Cx<'_>) -> Result<&'static [&'static str], Failure> {
     let (_, setting) = cx.request.path.rsplit_once('/').unwrap_or_default();
     Ok(match setting {

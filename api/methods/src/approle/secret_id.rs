@@ -1,10 +1,8 @@
-//! Secret ids: generation, look-up and destruction.
+//! Generates, looks up and destroys secret IDs.
 //!
-//! Invariant: a secret id is stored nowhere. Its accessor follows from it, by an HMAC under a key that only the role has, and what it may
-//! do is stored under the accessor. So one read finds it, nothing is compared, and an accessor is of no use for a login.
+//! Invariant: a secret ID is never stored. Its accessor is its HMAC under the role's own key, and its record is stored under the accessor. A login therefore takes one read and no comparison, and an accessor cannot be used to log in.
 //!
-//! An imported secret ID is stored in the same way, but keeps the accessor that it had. An empty row beside it, named
-//! `<accessor>.<name of the record>`, leads from that accessor to the record, and expires and is deleted with it.
+//! An imported secret ID is stored in the same way, but keeps its original accessor. An empty link entry in the same folder, named `<accessor>.<record name>`, maps that accessor to the record. The link expires and is deleted with the record.
 
 use std::collections::BTreeSet;
 
@@ -15,28 +13,28 @@ use strongroom_kit::{
     Cx, Data, Failure, KeyList, NamePath, Seconds, Secret, StoredRecord, addresses,
     fields::StringMap,
     page::Page,
-    random::{self, hmac_uuid as hmac},
+    random::{self, hmac_uuid},
     table::is_generic_name,
 };
 
 use super::{AppRole, expiry, require_role};
 
-/// What a secret id may do.
+/// The stored restrictions and metadata of a secret ID.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct SecretIdRecord {
-    /// Addresses that it may be used from; none: all.
+    /// CIDR blocks from which the secret ID can be used. Empty allows any address.
     pub(super) cidr_list: Vec<String>,
-    /// Addresses that its tokens may be used from; none: the role's.
+    /// CIDR blocks from which its tokens can be used. Empty uses the role's.
     pub(super) token_bound_cidrs: Vec<String>,
     pub(super) metadata: StringMap,
-    /// Logins it is still good for; 0: any number.
+    /// Remaining logins. 0 means unlimited.
     pub(super) num_uses: u64,
     pub(super) ttl: Seconds,
     pub(super) created_ms: u64,
     pub(super) updated_ms: u64,
-    /// 0: never.
+    /// 0 means that the secret ID never expires.
     pub(super) expires_ms: u64,
-    /// Empty unless it was imported.
+    /// The accessor on the source server. Empty unless the secret ID was imported.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) imported_accessor: String,
 }
@@ -47,31 +45,31 @@ impl StoredRecord for SecretIdRecord {
 }
 
 impl SecretIdRecord {
-    /// Whether it has not expired.
     fn is_unexpired(&self, now_ms: u64) -> bool {
         self.expires_ms == 0 || now_ms < self.expires_ms
     }
 
-    /// Where the row of its imported accessor is, if it is stored at `place`.
+    /// The storage key of the link entry for the record at `storage_key`. `None` unless it has an imported accessor.
     pub(super) fn accessor_link_key(&self, storage_key: &str) -> Option<String> {
         let accessor = &self.imported_accessor;
-        let (folder, name) = storage_key
-            .split_once('/')
-            .filter(|_| !accessor.is_empty())?;
+        if accessor.is_empty() {
+            return None;
+        }
+        let (folder, name) = storage_key.split_once('/')?;
         Some(format!("{folder}/{accessor}.{name}"))
     }
 
-    /// Removes the rows that lead to it.
+    /// Removes the record's expiry index entries and its accessor link.
     fn remove_index_entries(&self, cx: Cx<'_>, storage_key: &str) {
         expiry::cancel_removal(cx, storage_key, self.expires_ms);
-        if let Some(storage_key) = self.accessor_link_key(storage_key) {
-            cx.store.remove::<Self>(&storage_key);
-            expiry::cancel_removal(cx, &storage_key, self.expires_ms);
+        if let Some(link_key) = self.accessor_link_key(storage_key) {
+            cx.store.remove::<Self>(&link_key);
+            expiry::cancel_removal(cx, &link_key, self.expires_ms);
         }
     }
 }
 
-/// A secret id that is stored, and where.
+/// A secret ID's record with its accessor and storage key.
 pub(super) struct SecretIdEntry {
     pub(super) accessor: String,
     pub(super) storage_key: String,
@@ -83,13 +81,13 @@ impl AppRole {
         [&self.folder, "/", accessor].concat()
     }
 
-    /// The secret id, if it is one of this role and has not expired.
+    /// Finds an unexpired secret ID of this role.
     pub(super) async fn find_secret_id(
         &self,
         cx: Cx<'_>,
         secret_id: &Secret,
     ) -> Result<Option<SecretIdEntry>, Failure> {
-        self.find_secret_id_by_accessor(cx, hmac(self.key.reveal(), secret_id.reveal())?)
+        self.find_secret_id_by_accessor(cx, hmac_uuid(self.key.reveal(), secret_id.reveal())?)
             .await
     }
 
@@ -111,7 +109,7 @@ impl AppRole {
         }))
     }
 
-    /// The name of the record that `accessor` stands for.
+    /// Resolves `accessor` to the name of its record. The two differ only for an imported accessor.
     async fn record_name(&self, cx: Cx<'_>, accessor: &str) -> Result<String, Failure> {
         if !self.has_imported_accessors {
             return Ok(accessor.to_owned());
@@ -149,6 +147,8 @@ pub(super) async fn list_accessors(
                 .await?,
         );
     }
+
+    // An imported secret ID is listed by the accessor in its link entry, not by its record name.
     let rows = cx.store.names::<SecretIdRecord>(&role.folder).await?;
     let links = rows.iter().filter_map(|row| row.split_once('.'));
     let imported: BTreeSet<_> = links.map(|(_, name)| name).collect();
@@ -213,6 +213,7 @@ pub(super) async fn register_secret_id(
     if params.secret_id.reveal().trim().is_empty() {
         return Err(Failure::bad_request("missing secret_id"));
     }
+
     let num_uses = within_limit(limits.secret_id_num_uses, params.num_uses);
     let num_uses = num_uses.ok_or_else(|| {
         Failure::bad_request("num_uses cannot be higher than the role's secret_id_num_uses")
@@ -222,6 +223,7 @@ pub(super) async fn register_secret_id(
         Failure::bad_request("ttl cannot be longer than the role's secret_id_ttl")
     })?;
     let ttl = ttl.min(cx.request.mount.max_lease_ttl);
+
     for (field, cidrs, role_cidrs) in [
         (
             "cidr_list",
@@ -242,7 +244,7 @@ pub(super) async fn register_secret_id(
         }
     }
 
-    let accessor = hmac(role.key.reveal(), params.secret_id.reveal())?;
+    let accessor = hmac_uuid(role.key.reveal(), params.secret_id.reveal())?;
     let storage_key = role.secret_id_storage_key(&accessor);
     if let Some(old) = cx.store.get::<SecretIdRecord>(&storage_key).await? {
         if old.is_unexpired(cx.request.now_ms) {
@@ -250,6 +252,7 @@ pub(super) async fn register_secret_id(
         }
         old.remove_index_entries(cx, &storage_key);
     }
+
     let now_ms = cx.request.now_ms;
     let record = SecretIdRecord {
         cidr_list: params.cidr_list,
@@ -276,13 +279,13 @@ pub(super) async fn register_secret_id(
     }))
 }
 
-/// What is `wanted`, or else the `limit`; `None` if it is more. 0 has no end.
+/// Returns `requested`, which defaults to `limit`, or `None` if it exceeds `limit`. For both, 0 means unlimited.
 fn within_limit(limit: u64, requested: Option<u64>) -> Option<u64> {
     let number = requested.unwrap_or(limit);
     (limit == 0 || (1..=limit).contains(&number)).then_some(number)
 }
 
-/// A JSON object of texts, or `name=value` with commas between.
+/// Parses a JSON object of strings, or comma-separated `name=value` pairs.
 fn parse_metadata(text: &str) -> Result<StringMap, Failure> {
     if text.is_empty() {
         return Ok(StringMap::new());
@@ -367,7 +370,7 @@ impl From<SecretIdEntry> for SecretIdResponse {
     }
 }
 
-/// RFC 3339; Go's zero time for 0.
+/// Formats a time as RFC 3339. 0 becomes Go's zero time.
 fn format_rfc3339(ms: u64) -> String {
     let time = i64::try_from(ms).ok().filter(|ms| *ms > 0);
     let time = time.and_then(|ms| Timestamp::from_millisecond(ms).ok());

@@ -11,25 +11,26 @@ use super::{
     secret_id::SecretIdRecord,
 };
 
-/// Secret IDs that are removed by a tidy request, or together with their role: a command has a largest size.
+/// Maximum number of secret IDs that a tidy request or a role deletion removes, because the size of a Raft command is limited.
 const MAX_REMOVALS_PER_REQUEST: usize = 1000;
-/// Secret IDs that one command of a tidy removes.
+/// Number of secret IDs that a tidy removes in one commit.
 const BATCH_SIZE: usize = 100;
-/// Between two automatic tidies.
+/// Time between automatic tidies.
 pub(super) const TIDY_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Removes all secret IDs that are due, in steps. Lists each folder once.
+/// Removes all expired secret IDs in batches. Lists each index folder once.
 pub(super) async fn remove_all_expired(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     remove_expired_up_to(cx, usize::MAX).await
 }
 
-/// As [`remove_all_expired`], but stops after this many `commits`.
+/// Like [`remove_all_expired`], but stops after `commits_left` commits.
 async fn remove_expired_up_to(cx: Cx<'_>, mut commits_left: usize) -> Result<(), Failure> {
     let mut is_budget_spent = move || {
         let is_zero = commits_left == 0;
         commits_left = commits_left.saturating_sub(1);
         is_zero
     };
+
     let current_folder = minute_folder(cx.request.now_ms);
     for day in cx.store.list(EXPIRY_INDEX_FOLDER).await? {
         for minute in cx
@@ -44,6 +45,8 @@ async fn remove_expired_up_to(cx: Cx<'_>, mut commits_left: usize) -> Result<(),
             if folder >= current_folder {
                 return Ok(());
             }
+
+            // An entry without an accessor names the folder of a deleted role.
             let mut names = cx.store.list(&folder).await?;
             let role_folders: Vec<_> = names.extract_if(.., |name| !name.contains('.')).collect();
             for names in names.chunks(BATCH_SIZE) {
@@ -52,6 +55,7 @@ async fn remove_expired_up_to(cx: Cx<'_>, mut commits_left: usize) -> Result<(),
                 }
                 remove_expired_batch(cx, &folder, names).await?;
             }
+
             for role_folder in role_folders {
                 for accessors in cx
                     .store
@@ -80,7 +84,7 @@ async fn remove_expired_up_to(cx: Cx<'_>, mut commits_left: usize) -> Result<(),
 async fn remove_expired_batch(cx: Cx<'_>, folder: &str, names: &[String]) -> Result<(), Failure> {
     for name in names {
         let index_path = format!("{folder}/{name}");
-        // A custom secret ID that is registered again loses this entry, and must stay.
+        // Registering a custom secret ID again removes this index entry, and the new record must stay.
         if cx.store.exists(&index_path, false).await? {
             cx.store.write(index_path, None, false);
             cx.store
@@ -101,7 +105,7 @@ fn remove_secret_ids(cx: Cx<'_>, role_folder: &str, accessors: &[String]) {
     }
 }
 
-/// Removes the secret ids in the folder of a role that is gone; if there are very many, the rest later.
+/// Removes the secret IDs of a deleted role. Those beyond [`MAX_REMOVALS_PER_REQUEST`] are left to the next tidy.
 pub(super) async fn remove_role_secret_ids(cx: Cx<'_>, role_folder: &str) -> Result<(), Failure> {
     let accessors = cx.store.names::<SecretIdRecord>(role_folder).await?;
     remove_secret_ids(

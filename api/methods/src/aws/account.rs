@@ -1,7 +1,6 @@
-//! Calls AWS for one account: with the mount's access key or the machine's credentials, or as the IAM role that `config/sts` names.
+//! Calls AWS APIs for one account: with the mount's access key or the host's credentials, or as the IAM role that `config/sts` names.
 //!
-//! Invariant: the machine's credentials are used in the root namespace only. The administrator of another namespace chooses the
-//! endpoints, and would receive a session token and signed requests there.
+//! Invariant: the host's credentials are used only in the root namespace. The administrator of another namespace chooses the endpoints, and would receive a session token and signed requests there.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -47,10 +46,10 @@ pub(super) async fn write_sts_role(
     cx.store.put(&change.name, &role)
 }
 
-/// Why a call to AWS failed. The texts are for operators.
+/// Why a call to AWS failed. The messages are for operators.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum AwsLookupError {
-    /// AWS has no such object, or not in the account of our credentials.
+    /// The object does not exist, or not in the account that the credentials belong to.
     #[error("{0}")]
     NotFound(String),
     /// There are no credentials, or AWS rejects them.
@@ -62,7 +61,7 @@ pub(super) enum AwsLookupError {
 }
 
 impl AwsLookupError {
-    /// For a client without a token. Other causes are only logged: they may name the server's files and endpoints.
+    /// Converts the error for an unauthenticated client. Only the cause of `NotFound` is returned; the others are only logged, because they may name the server's files and endpoints.
     pub(super) fn into_login_failure(self, context: &str) -> Failure {
         match self {
             Self::NotFound(cause) => Failure::BadRequest(format!("{context}: {cause}")),
@@ -76,13 +75,12 @@ impl AwsLookupError {
     }
 }
 
-/// Where one of AWS's query APIs is.
+/// The endpoint and signing parameters of an AWS query API.
 pub(super) struct AwsQueryApi<'a> {
     pub(super) service: &'static str,
     pub(super) version: &'static str,
     pub(super) region: &'a str,
     pub(super) url: String,
-    /// Of a response, in bytes.
     pub(super) max_response_bytes: usize,
 }
 
@@ -115,7 +113,7 @@ impl AwsAccount {
         self.sts_role.as_ref().map_or("", |role| &role.sts_role)
     }
 
-    /// The body of the successful response to `action`.
+    /// Calls `action`, first assuming the account's STS role if it has one, and returns the body of a successful response.
     pub(super) async fn call(
         &self,
         cx: Cx<'_>,
@@ -144,7 +142,8 @@ impl AwsAccount {
                     CredentialsError::Unavailable(reason) => AwsLookupError::Unavailable(reason),
                 }),
             ("", _) => misconfigured(
-                "config/client has no access_key and secret_key, and only the root namespace may use the server's AWS credentials",
+                "config/client has no access_key and secret_key, and only the root namespace may \
+                 use the server's AWS credentials",
             ),
             (_, None) => misconfigured("config/client has an access_key but no secret_key"),
             (access_key_id, Some(secret)) => Ok(AwsCredentials {
@@ -178,6 +177,7 @@ impl AwsAccount {
             url,
             max_response_bytes: xml::MAX_RESPONSE_BYTES,
         };
+
         let mut parameters = vec![
             ("DurationSeconds", "900"),
             ("RoleArn", role.sts_role.as_str()),
@@ -189,7 +189,8 @@ impl AwsAccount {
         let response = self
             .send(cx, base_credentials, &api, "AssumeRole", &parameters)
             .await;
-        // A missing role says nothing about what the caller wants to look up.
+
+        // A missing STS role is a configuration error. It does not mean that the object being looked up is missing.
         let response = response.map_err(|error| match error {
             AwsLookupError::NotFound(reason) | AwsLookupError::Misconfigured(reason) => {
                 AwsLookupError::Misconfigured(reason)
@@ -224,11 +225,13 @@ impl AwsAccount {
                 self.config.retry_policy(),
             )
             .await;
+
         let failed = |reason: &str| format!("{}:{action} failed: {reason}", api.service);
         let response = response.map_err(|reason| AwsLookupError::Unavailable(failed(&reason)))?;
         if response.status == 200 {
             return Ok(response.body);
         }
+
         let reason = failed(&xml::describe_error(&response));
         let is_not_found = xml::error_code(&response).starts_with("InvalidInstanceID.");
         Err(if is_transient(&response) {

@@ -89,7 +89,7 @@ pub(super) async fn read_client_config(cx: Cx<'_>, (): ()) -> Result<Response, F
     cloud::config_response(&cloud::merge_defaults(&config, &defaults)?)
 }
 
-/// As Go spells header names: `X-Amz-Date`.
+/// Returns a header name in Go's canonical form, such as `X-Amz-Date`.
 fn canonical_header(name: &str) -> String {
     let mut name = name.to_ascii_lowercase();
     let word_starts: Vec<_> = name
@@ -115,9 +115,11 @@ pub(super) async fn write_client_config(
     }
     config.endpoint.take_if(|endpoint| endpoint.is_empty());
     config.max_retries.take_if(|retries| *retries < 0);
+
     let mut response = Response::default();
     cloud::drop_below_feature_level_2(cx, "endpoint", &mut config.endpoint, &mut response);
     cloud::drop_below_feature_level_2(cx, "max_retries", &mut config.max_retries, &mut response);
+
     let is_url =
         |text: &str| Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
     for endpoint in [&config.iam_endpoint, &config.sts_endpoint] {
@@ -131,6 +133,7 @@ pub(super) async fn write_client_config(
         response = response
             .with_warning("endpoint is not an http:// or https:// URL, so calls to EC2 will fail");
     }
+
     cx.store.put("", &config)?;
     Ok(response)
 }

@@ -42,24 +42,27 @@ fn iam_api(account: &AwsAccount, partition: &str) -> Result<AwsQueryApi<'static>
     })
 }
 
-/// The ARN with its path, and the unique id.
+/// Returns the principal's full ARN, which includes its path, and its unique ID.
 pub(super) async fn look_up_principal(
     cx: Cx<'_>,
     account: &AwsAccount,
     arn: &IamArn<'_>,
 ) -> Result<(String, String), AwsLookupError> {
     let kind = if arn.is_role { "Role" } else { "User" };
-    let (action, parameter) = (format!("Get{kind}"), format!("{kind}Name"));
+    let action = format!("Get{kind}");
+    let parameter = format!("{kind}Name");
     let api = iam_api(account, arn.partition)?;
     let parameters = [(parameter.as_str(), arn.name)];
     let response = account.call(cx, &api, &action, &parameters).await?;
-    let (root, result) = (format!("{action}Response"), format!("{action}Result"));
+
+    let root = format!("{action}Response");
+    let result = format!("{action}Result");
     let field = |name: &str| {
         xml::text(&response, &[&root, &result, kind, name])
             .ok_or_else(|| malformed_response(&action))
     };
     let full_arn = field("Arn")?;
-    // IAM is asked by name, and answers for the account of our key.
+    // IAM looks the name up in the account of the server's credentials, which may not be the ARN's account.
     if IamArn::parse(&full_arn).as_ref() != Some(arn) {
         return Err(AwsLookupError::other_account());
     }
@@ -72,7 +75,7 @@ fn malformed_response(action: &str) -> AwsLookupError {
     ))
 }
 
-/// The ARN of the role in the instance profile with this ARN.
+/// Returns the ARN of the IAM role in an instance profile.
 pub(super) async fn instance_profile_role_arn(
     cx: Cx<'_>,
     account: &AwsAccount,
@@ -96,7 +99,7 @@ pub(super) async fn instance_profile_role_arn(
         .ok_or_else(|| AwsLookupError::NotFound("the instance profile has no IAM role".to_owned()))
 }
 
-/// The ARN with its path, of the role that STS has identified as `arn` and `id`. Cached for the mount and its settings.
+/// Returns the full ARN, with its path, of the role that STS identified as `arn` and `unique_id`. Cached per mount and client configuration.
 pub(super) async fn cached_full_arn(
     cx: Cx<'_>,
     account: &AwsAccount,
@@ -117,6 +120,7 @@ pub(super) async fn cached_full_arn(
         unique_id,
     ]
     .join("\n");
+
     let fetch = Box::pin(async {
         let result = look_up_principal(cx, account, arn).await;
         let (full_arn, current_id) = result.inspect_err(|error| {

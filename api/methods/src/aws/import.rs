@@ -1,4 +1,4 @@
-//! Stores the roles of another server.
+//! Imports AWS auth roles from another server.
 
 use serde_json::{Map, Value};
 use strongroom_kit::{Cx, Failure, RequestFields, Secret};
@@ -8,13 +8,13 @@ use super::{
     role::{AwsAuthRole, write_role},
 };
 
-/// What an imported role has besides the fields of a request.
+/// The properties of an imported role that a write request cannot set.
 pub struct ImportedRole {
-    /// Names entity aliases.
+    /// The role's ID, which can be the name of entity aliases.
     pub role_id: String,
     /// The unique IDs of its principals; `None` if it binds by name.
     pub principal_ids: Option<Vec<String>>,
-    /// Has signed its role tags.
+    /// The HMAC key that signed its existing role tags.
     pub tag_key: Secret,
 }
 

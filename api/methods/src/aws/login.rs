@@ -1,4 +1,4 @@
-//! Logins of both types, and the renewal of their tokens.
+//! Handles `iam` and `ec2` logins, and renews their tokens.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -33,6 +33,7 @@ pub(super) async fn login(cx: Cx<'_>, params: AwsLoginRequest) -> Result<LoginGr
         &params.iam_request_body,
         &params.iam_request_url,
     ]);
+
     match (is_ec2, is_iam) {
         (false, false) => Err(Failure::bad_request(
             "didn't supply required authentication values",
@@ -53,8 +54,9 @@ async fn iam_login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginGrant, F
     let (caller_arn, user_id) = sts::get_caller_identity(&config, params).await?;
     let arn = IamArn::parse(&caller_arn)
         .ok_or_else(|| Failure::bad_request("only IAM users and roles can log in"))?;
-    // What follows the colon is the name of a session, which the client has chosen.
+    // The part after the colon is the session name, which the client chooses.
     let (unique_id, session) = user_id.split_once(':').unwrap_or((&user_id, ""));
+
     let name = if params.role.is_empty() {
         arn.name
     } else {
@@ -64,12 +66,17 @@ async fn iam_login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginGrant, F
     let mut principal = IamPrincipal {
         id: unique_id.to_owned(),
         canonical: arn.canonical(),
-        full: (!arn.is_role).then(|| caller_arn.clone()),
+        full: if arn.is_role {
+            None
+        } else {
+            Some(caller_arn.clone())
+        },
     };
     if role.needs_full_arn(&principal) {
         principal.full = Some(resolve_full_arn(cx, &arn, unique_id).await?);
     }
     let mut grant = cloud::authorize_login(cx, name, &role, &principal)?;
+
     let mut available_metadata = string_map([
         ("account_id", arn.account),
         ("auth_type", "iam"),
@@ -91,6 +98,7 @@ async fn iam_login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginGrant, F
             ("inferred_entity_type", &role.inferred_entity_type),
         ]));
     }
+
     let identity_config: AwsIdentityConfig = cx.store.get("").await?.unwrap_or_default();
     let alias = match identity_config.iam_alias.as_str() {
         "unique_id" => &principal.id,
@@ -112,7 +120,7 @@ async fn iam_login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginGrant, F
     })
 }
 
-/// The ARN, with its path, of the IAM role whose unique ID is `id`.
+/// Returns the full ARN, with its path, of the IAM role with this unique ID.
 async fn resolve_full_arn(
     cx: Cx<'_>,
     arn: &IamArn<'_>,
@@ -123,7 +131,7 @@ async fn resolve_full_arn(
     result.map_err(|error| error.into_login_failure("the path of the IAM role cannot be looked up"))
 }
 
-/// What a login has stored with its token.
+/// The data that a login stores with its token for renewals.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct AwsRenewalData {
     role: String,
@@ -154,22 +162,28 @@ pub(super) async fn renew(cx: Cx<'_>, renewal: AwsRenewalData) -> Result<TokenSe
             |_| Failure::Internal("the login data stored with the token cannot be read".to_owned());
         let mut principal: IamPrincipal =
             record::decode(renewal.client.as_bytes()).map_err(unreadable)?;
-        // The token was imported, or the role's bounds have changed.
+
+        // The full ARN can be missing if the token was imported or the role's bounds have changed.
         let canonical = principal.canonical.clone();
-        if let Some(arn) = IamArn::parse(&canonical).filter(|_| role.needs_full_arn(&principal)) {
+        if let Some(arn) = IamArn::parse(&canonical)
+            && role.needs_full_arn(&principal)
+        {
             let full_arn = Box::pin(resolve_full_arn(cx, &arn, &principal.id)).await?;
             principal.full = Some(full_arn);
         }
+
         role.check_bounds(&principal)?;
         if role.infers_instance() {
             require(
                 instance.region == role.inferred_aws_region,
-                "the token was not issued to an instance in the role's inferred_aws_region, not renewing",
+                "the token was not issued to an instance in the role's inferred_aws_region, not \
+                 renewing",
             )?;
             Box::pin(ec2::verify_instance(cx, &role, &instance)).await?;
         }
         role.grant_token_settings()
     };
+
     require(
         are_same_policies(&token.policies, &renewal.policies),
         "policies have changed, not renewing",

@@ -1,4 +1,4 @@
-//! The fields of a login request, of both types.
+//! The request fields of `iam` and `ec2` logins.
 
 use schemars::JsonSchema;
 use serde::Deserialize;

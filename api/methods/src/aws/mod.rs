@@ -1,11 +1,10 @@
-//! AWS: IAM users and roles log in with a signed `sts:GetCallerIdentity` request, which the server sends on to STS. EC2 instances can also
-//! log in with the identity document that AWS has signed (`ec2/`).
+//! The AWS auth method: IAM users and roles log in with a signed `sts:GetCallerIdentity` request, which the server forwards to STS. EC2 instances can also log in with the identity document that AWS has signed (`ec2/`).
 //!
-//! Stored: how AWS is asked, what entities are recognised by, roles, and for EC2 certificates and two lists.
+//! Storage: the client configuration, the entity alias configuration and roles; for EC2 also certificates, the identity access list and the role tag deny list.
 //!
 //! Invariants
-//! - A client chooses neither where the request goes, nor what it asks, nor the form of the answer (`sts.rs`; CVE-2020-16250).
-//! - What IAM says of a name counts only for the account that it is said of (`iam.rs`; CVE-2025-11621).
+//! - A client controls neither the destination of the forwarded request, nor its action, nor the response format (`sts.rs`; CVE-2020-16250).
+//! - The result of an IAM lookup by name is used only if it belongs to the expected account (`iam.rs`; CVE-2025-11621).
 //! - A role has bounds on instances only if every login with it verifies an instance (`role.rs`).
 
 use strongroom_kit::{

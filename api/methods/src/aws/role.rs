@@ -1,4 +1,4 @@
-//! Roles: which IAM principals or EC2 instances they are for, and what those get.
+//! AWS auth roles: which IAM principals or EC2 instances can log in, and the settings of their tokens.
 
 use std::mem;
 
@@ -21,7 +21,7 @@ use crate::{
     cloud::{self, CloudRole},
 };
 
-/// EC2's limit, in characters.
+/// EC2's limit for the key of a tag.
 const MAX_TAG_KEY_CHARS: usize = 127;
 
 with_token_settings! {
@@ -104,18 +104,19 @@ impl StoredRecord for AwsAuthRole {
     const FOLDER: &str = "role";
 }
 
-/// Who has signed.
+/// The IAM user or role that signed a login request.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct IamPrincipal {
+    /// The principal's unique ID.
     pub(super) id: String,
     /// The ARN without its path.
     pub(super) canonical: String,
-    /// With it. STS does not say the path of a role.
+    /// The ARN with its path. STS does not report the path of a role, so this is `None` until IAM has been queried.
     pub(super) full: Option<String>,
 }
 
 impl IamPrincipal {
-    /// As much of the beginning of the full ARN as is known.
+    /// The longest known prefix of the full ARN.
     fn known_arn_prefix(&self) -> &str {
         let before_path = self.canonical.split_inclusive('/').next();
         self.full.as_deref().or(before_path).unwrap_or_default()
@@ -137,7 +138,10 @@ impl AwsAuthRole {
 
     /// Rejects settings that logins of the role's type would not enforce.
     fn validate(&self) -> Result<(), Failure> {
-        let (is_ec2, infers) = (self.is_ec2(), self.infers_instance());
+        let is_ec2 = self.is_ec2();
+        let infers = self.infers_instance();
+
+        // Each requirement is whether the role meets it, and its text for the error message.
         let iam = (!is_ec2, "auth_type=iam");
         let ec2 = (is_ec2, "auth_type=ec2");
         let instance = (
@@ -173,6 +177,7 @@ impl AwsAuthRole {
                 &format!("{name} is supported only with {condition}"),
             )?;
         }
+
         require(
             bounds.iter().any(|(_, is_set, _)| *is_set),
             "the role needs at least one bound parameter",
@@ -184,7 +189,8 @@ impl AwsAuthRole {
             )?;
             require(
                 partition::endpoint("ec2", &self.inferred_aws_region).is_ok(),
-                "inferred_entity_type is supported only with an inferred_aws_region, such as eu-central-1",
+                "inferred_entity_type is supported only with an inferred_aws_region, such as \
+                 eu-central-1",
             )?;
         }
         require(
@@ -197,7 +203,7 @@ impl AwsAuthRole {
         )
     }
 
-    /// Vault rejects these two where they have no effect. Version 0.1.0 accepts them, and they restrict nothing.
+    /// Clears two settings where they have no effect, with a warning. Vault rejects them there, but version 0.1.0 accepts them and they restrict nothing.
     fn clear_ignored_settings(&mut self) -> Response {
         let mut response = Response::default();
         if !self.is_ec2() && mem::take(&mut self.allow_instance_migration) {
@@ -211,7 +217,7 @@ impl AwsAuthRole {
         response
     }
 
-    /// Whether the path would decide.
+    /// Whether the principal's path is unknown and could make it match a wildcard bound.
     pub(super) fn needs_full_arn(&self, principal: &IamPrincipal) -> bool {
         let may_match = |bound: &String| {
             bound.ends_with('*') && bound.starts_with(principal.known_arn_prefix())
@@ -279,8 +285,10 @@ pub(super) async fn write_role(
     cloud::reject_unknown_bounds(cx, &change)?;
     let old = case_insensitive::find::<AwsAuthRole>(cx, &change.name).await?;
     let mut role = change.apply_to(old.clone())?;
-    cloud::older_names!(cx, change, role: max_ttl token_max_ttl, period token_period, policies token_policies, ttl token_ttl);
+    cloud::older_names!(cx, change, role: max_ttl token_max_ttl, period token_period,
+        policies token_policies, ttl token_ttl);
     role.settle_at(cx.store.feature_level())?;
+
     let old_type = old.as_ref().map(|old| old.auth_type.as_str());
     if role.auth_type.is_empty() {
         old_type.unwrap_or("iam").clone_into(&mut role.auth_type);
@@ -293,12 +301,14 @@ pub(super) async fn write_role(
         old_type.is_none_or(|old| old == role.auth_type),
         "changing auth_type on a role is not allowed",
     )?;
+
     let response = role.clear_ignored_settings();
     role.validate()?;
-    // All other settings about instances need one of these.
+    // Every other setting for instances requires one of these two.
     let level = cx.store.feature_level();
     Feature::VaultSettings.require_for("auth_type=ec2", role.is_ec2(), level)?;
     Feature::VaultSettings.require_for("inferred_entity_type", role.infers_instance(), level)?;
+
     let was_resolving = old.as_ref().is_some_and(AwsAuthRole::resolves_unique_ids);
     require(
         role.resolves_unique_ids() || !was_resolving,
@@ -309,7 +319,7 @@ pub(super) async fn write_role(
         Some(old) => (old.role_id, old.bound_iam_principal_id),
         None => (random::uuid()?, Vec::new()),
     };
-    // Not at other changes, which would admit a namesake unnoticed.
+    // Resolving on any other update would silently admit a principal that was recreated under the same name.
     if !was_resolving || change.has_field("bound_iam_principal_arn") {
         role.bound_iam_principal_id = resolve_unique_ids(cx, &role).await?;
     }
@@ -317,7 +327,7 @@ pub(super) async fn write_role(
     Ok(response)
 }
 
-/// Checks the role's ARNs, and looks up those that it wants resolved.
+/// Validates `bound_iam_principal_arn` and, if the role resolves unique IDs, looks up those of the ARNs without a wildcard.
 async fn resolve_unique_ids(cx: Cx<'_>, role: &AwsAuthRole) -> Result<Vec<String>, Failure> {
     let mut ids = Vec::new();
     for bound in &role.bound_iam_principal_arn {
@@ -328,10 +338,13 @@ async fn resolve_unique_ids(cx: Cx<'_>, role: &AwsAuthRole) -> Result<Vec<String
             )?;
             continue;
         }
-        let arn = IamArn::parse(bound).filter(|_| bound.split(':').nth(2) == Some("iam"));
+
+        let is_iam = bound.split(':').nth(2) == Some("iam");
+        let arn = if is_iam { IamArn::parse(bound) } else { None };
         let arn = arn.ok_or_else(|| {
             Failure::bad_request("bound_iam_principal_arn must name IAM users or roles")
         })?;
+
         if role.resolves_unique_ids() {
             let unresolved = |error| match error {
                 AwsLookupError::Unavailable(reason) => {
@@ -339,7 +352,8 @@ async fn resolve_unique_ids(cx: Cx<'_>, role: &AwsAuthRole) -> Result<Vec<String
                 }
                 AwsLookupError::NotFound(reason) | AwsLookupError::Misconfigured(reason) => {
                     Failure::BadRequest(format!(
-                        "unable to resolve ARN to internal ID: {reason}; resolve_aws_unique_ids=false binds by name"
+                        "unable to resolve ARN to internal ID: {reason}; \
+                         resolve_aws_unique_ids=false binds by name"
                     ))
                 }
             };

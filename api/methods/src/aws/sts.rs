@@ -1,8 +1,8 @@
-//! Checks a client's signed request, and has STS say whose it is.
+//! Validates a client's signed request and forwards it to STS, which identifies the signer.
 //!
 //! Invariants
-//! - What is sent is a POST of `GetCallerIdentity` and nothing else, to the configured endpoint or one of STS, with known headers, each once.
-//! - The server's id counts only if it is among the signed headers, in an `Authorization` that can be read in one way only.
+//! - Only a POST of `GetCallerIdentity` is forwarded, only to the configured endpoint or an STS endpoint, and only with allowed headers, each once.
+//! - The server ID header is accepted only if it is among the signed headers of an `Authorization` header that parses unambiguously.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ const ALLOWED_BODIES: [&[u8]; 2] = [
     b"Action=GetCallerIdentity&Version=2011-06-15",
     b"Version=2011-06-15&Action=GetCallerIdentity",
 ];
-/// Headers that are sent on. `Host`, `Content-Length` and `Accept` are made here.
+/// Headers that are forwarded to STS. The server sets `Host`, `Content-Length` and `Accept` itself.
 const FORWARDED_HEADERS: &[&str] = &[
     "amz-sdk-invocation-id",
     "amz-sdk-request",
@@ -42,7 +42,7 @@ const FORWARDED_HEADERS: &[&str] = &[
     SERVER_ID_HEADER,
 ];
 
-/// The ARN and the user id of who has signed the request.
+/// Returns the ARN and user ID of the principal that signed the request.
 pub(super) async fn get_caller_identity(
     config: &AwsClientConfig,
     params: &AwsLoginRequest,
@@ -66,7 +66,9 @@ pub(super) async fn get_caller_identity(
         config,
         normalize_headers(&raw_headers).ok_or_else(malformed_headers)?,
     )?;
-    let (url, trust) = (select_endpoint(config, &host)?, ServerTrust::default());
+
+    let url = select_endpoint(config, &host)?;
+    let trust = ServerTrust::default();
     let mut call = OutboundRequest::post(&url, &trust, FORM, body);
     for (name, value) in &headers {
         call = call.header(name, value);
@@ -80,6 +82,7 @@ pub(super) async fn get_caller_identity(
         tracing::warn!(%error, "STS is unreachable");
         Failure::Away("STS is unreachable".to_owned())
     })?;
+
     if response.status != 200 {
         let code = xml::error_code(&response);
         let reason = format!("received error code {} from STS: {code}", response.status);
@@ -89,6 +92,7 @@ pub(super) async fn get_caller_identity(
         tracing::warn!(status = response.status, code, "STS is unavailable");
         return Err(Failure::Away(reason));
     }
+
     let field = |name| {
         xml::text(
             &response.body,
@@ -117,11 +121,11 @@ fn decode_headers(headers: &Value) -> Option<RequestFields> {
     Some(object.into())
 }
 
-/// By names in small letters; `None` unless each has one value.
+/// Returns the headers by lowercase name, or `None` unless each has exactly one value without control characters.
 fn normalize_headers(raw_headers: &RequestFields) -> Option<BTreeMap<String, &str>> {
     let mut headers = BTreeMap::new();
     for (name, value) in raw_headers.iter() {
-        // Some clients give it as a number.
+        // Some clients send this header's value as a JSON number.
         if name.eq_ignore_ascii_case("content-length") {
             continue;
         }
@@ -138,7 +142,7 @@ fn normalize_headers(raw_headers: &RequestFields) -> Option<BTreeMap<String, &st
     Some(headers)
 }
 
-/// The headers to send on.
+/// Validates the client's headers and returns those to forward.
 fn validate_headers<'a>(
     config: &AwsClientConfig,
     mut headers: BTreeMap<String, &'a str>,
@@ -150,6 +154,7 @@ fn validate_headers<'a>(
                 .iter()
                 .any(|allowed_name| allowed_name.eq_ignore_ascii_case(name))
     });
+
     let signed = headers
         .get("authorization")
         .copied()
@@ -162,12 +167,14 @@ fn validate_headers<'a>(
         signed.iter().all(is_forwarded),
         "a signed header is missing, or not in allowed_sts_header_values",
     )?;
+
     require(
         headers
             .get("content-type")
             .is_none_or(|content_type| content_type.starts_with(FORM)),
         "the Content-Type of the signed request must be application/x-www-form-urlencoded",
     )?;
+
     let server_id = config.iam_server_id_header_value.as_str();
     let has_signed_server_id =
         headers.get(SERVER_ID_HEADER) == Some(&server_id) && signed.contains(&SERVER_ID_HEADER);
@@ -196,7 +203,7 @@ fn signed_headers(authorization: &str) -> Option<Vec<&str>> {
     }
 }
 
-/// Where a request goes that was signed for `host`. That is sent as `Host`, by which a proxy might route: so it is checked in any case.
+/// Returns the URL to which a request signed for `host` is forwarded. `host` is validated even if an endpoint is configured: it is sent as `Host`, by which a proxy might route.
 fn select_endpoint(config: &AwsClientConfig, host: &str) -> Result<String, Failure> {
     let configured = &config.sts_endpoint;
     if Url::parse(configured).is_ok_and(|url| url.authority() == host) {

@@ -1,4 +1,4 @@
-//! The mount's credentials, and the APIs that it calls with them.
+//! Clients for Azure Resource Manager and Microsoft Graph that use the mount's credentials.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::cloud::{
     api::{CloudJsonApi, TokenSource, credentials_failure},
 };
 
-/// One API of Azure, with credentials for it.
+/// One Azure API with the credentials to call it.
 pub(super) struct AzureApiClient {
     name: &'static str,
     url: String,
@@ -29,7 +29,7 @@ impl TokenSource for AzureApiClient {
 }
 
 impl AzureApiClient {
-    /// `None`: the mount has no credentials.
+    /// Returns `None` if the mount has no credentials.
     pub(super) async fn resource_manager(
         cx: Cx<'_>,
         config: &AzureConfig,
@@ -72,7 +72,7 @@ impl AzureApiClient {
                 config
                     .check_server_credentials(cx)
                     .map_err(|failure| Failure::Refused(failure.to_string()))?;
-                // Only the environment may redirect the machine's secrets.
+                // The host's secrets never go to the mount's `authority_url`; only the environment may redirect them.
                 let is_default = config.authority_url.is_empty();
                 let authority = if is_default { client.authority } else { "" };
                 let defaults = EntraClient {
@@ -82,6 +82,7 @@ impl AzureApiClient {
                 AzureCredentials::from_host(defaults, &cloud::environment)
             }
         };
+
         Ok(Self {
             name,
             url: url.to_owned(),
@@ -101,7 +102,7 @@ impl AzureApiClient {
     }
 }
 
-/// `custom`, or else the endpoint of the mount's cloud.
+/// Returns `custom` if it is set, or else the `default` endpoint of the mount's cloud.
 fn resolve_endpoint<'a>(
     config: &AzureConfig,
     custom: &'a str,

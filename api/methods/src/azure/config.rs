@@ -1,4 +1,4 @@
-//! Settings of the mount: whose tokens are accepted, and how Azure is called.
+//! The mount's configuration: which tenant's tokens are accepted, and how Azure is called.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -76,7 +76,7 @@ impl StoredRecord for AzureConfig {
 }
 
 impl AzureConfig {
-    /// Where the tenant's discovery document is: at the cloud's login host, and at the issuer's, which may be all that a firewall allows.
+    /// The base URLs of the tenant's discovery document: at the cloud's login host, and at the issuer's host, which may be the only one that a firewall allows.
     pub(super) fn discovery_urls(&self) -> Result<[String; 2], Failure> {
         let cloud = AzureCloud::from_name(&self.environment);
         let cloud = cloud
@@ -94,7 +94,7 @@ impl AzureConfig {
         self.root_password_ttl.unwrap_or(DEFAULT_ROOT_PASSWORD_TTL)
     }
 
-    /// The endpoint overrides, which receive the mount's secret or tokens, by field.
+    /// The endpoint overrides with their field names. These URLs receive the mount's secret or tokens.
     fn custom_urls(&self) -> [(&'static str, &str); 3] {
         [
             ("authority_url", &self.authority_url),
@@ -103,7 +103,7 @@ impl AzureConfig {
         ]
     }
 
-    /// The administrator of a mount must not be able to obtain the server's secrets or tokens.
+    /// Checks that the mount may use the server's own credentials. Its administrator must not be able to obtain the server's secrets or tokens.
     pub(super) fn check_server_credentials(&self, cx: Cx<'_>) -> Result<(), Failure> {
         require(
             cx.request.mounts.may_use_host(),
@@ -129,7 +129,10 @@ impl AzureConfig {
 
 pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let config: AzureConfig = cx.store.get_or_not_found("").await?;
-    let defaults = json!({"max_retries": DEFAULT_MAX_RETRIES, "root_password_ttl": DEFAULT_ROOT_PASSWORD_TTL.0});
+    let defaults = json!({
+        "max_retries": DEFAULT_MAX_RETRIES,
+        "root_password_ttl": DEFAULT_ROOT_PASSWORD_TTL.0,
+    });
     let mut data = cloud::merge_defaults(&config, &defaults)?;
     for (name, delay) in [
         (
@@ -155,7 +158,7 @@ pub(super) async fn delete_config(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Validates how Azure is called, and moves `client_secret` from `new` into its own record.
+/// Validates the endpoints and credentials, and moves `client_secret` from `config` into its own record.
 async fn update_credentials(
     cx: Cx<'_>,
     config: &mut AzureConfig,
@@ -178,6 +181,7 @@ async fn update_credentials(
         Feature::VaultSettings.require_for("use_server_credentials", true, feature_level)?;
         config.check_server_credentials(cx)?;
     }
+
     let mut secret = config.client_secret.take();
     if secret
         .take_if(|secret| secret.reveal().is_empty())
@@ -185,7 +189,7 @@ async fn update_credentials(
     {
         cx.store.remove::<AzureClientSecret>("");
     }
-    // Version 0.1.0 accepted and ignored it.
+    // Version 0.1.0 accepted and ignored `client_secret`.
     cloud::drop_below_feature_level_2(cx, "client_secret", &mut secret, response);
     if let Some(secret) = secret {
         if config.client_id.is_empty() {
@@ -195,11 +199,12 @@ async fn update_credentials(
         }
         return cx.store.put("", &AzureClientSecret::new(secret));
     }
+
     let Some(stored) = cx.store.get::<AzureClientSecret>("").await? else {
         return Ok(());
     };
     let old: AzureConfig = cx.store.get("").await?.unwrap_or_default();
-    // Or whoever can write the settings could have the secret sent to them.
+    // Otherwise a caller who can write the configuration could redirect the stored secret.
     require(
         old.custom_urls() == config.custom_urls(),
         "client_secret is required when authority_url, graph_url or resource_manager_url changes",
@@ -223,6 +228,7 @@ pub(super) async fn write_config(
     }
     let mut response = Response::default();
     update_credentials(cx, &mut config, &mut response).await?;
+
     config
         .root_password_ttl
         .take_if(|ttl| ttl.0 == 0 || *ttl == DEFAULT_ROOT_PASSWORD_TTL);
@@ -244,11 +250,12 @@ pub(super) async fn write_config(
         ),
         ("retry_delay", &mut config.retry_delay, DEFAULT_RETRY_DELAY),
     ] {
-        // Decades are nanoseconds: what was read is written back, as in a migration.
+        // A value that would be decades in seconds is in nanoseconds: a read response was written back, as in a migration.
         let in_seconds = |delay: Seconds| Seconds(Seconds(delay.0 / NANOS_PER_SECOND).or(delay.0));
         *delay = delay.map(in_seconds).filter(|delay| *delay != default);
         cloud::drop_below_feature_level_2(cx, name, delay, &mut response);
     }
+
     cx.store.put("", &config)?;
     Ok(response)
 }

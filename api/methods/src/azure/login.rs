@@ -1,4 +1,4 @@
-//! Logins: verifies an access token, and issues a token for the principal that it names.
+//! Azure login: verifies an access token, and issues a token for the principal that it names.
 
 use serde_json::Value;
 use strongroom_kit::{
@@ -25,7 +25,7 @@ use crate::{
     metadata::string_map,
 };
 
-/// The claims of a valid token of the tenant.
+/// Verifies that the configured tenant issued the access token for the configured resource, and returns its claims.
 async fn verify_access_token(
     cx: Cx<'_>,
     config: &AzureConfig,
@@ -46,12 +46,14 @@ async fn verify_access_token(
         ),
     };
     let claims = cloud::verify_signature(&source, &token).await?;
+
     let expected = ExpectedClaims {
         issuer,
         audiences: std::slice::from_ref(&config.resource),
         ..ExpectedClaims::default()
     };
     validity::validate_claims(&claims, expected, cx.now()).map_err(Failure::bad_request)?;
+
     let is_domain_name = config.tenant_id.contains('.');
     let tenant_id = string_claim(&claims, "/tid");
     require(
@@ -64,7 +66,7 @@ async fn verify_access_token(
     Ok(claims)
 }
 
-/// `signed`, if the client has sent the same; else empty.
+/// Returns `signed` if the client's `claimed` value equals it ignoring case, or else an empty string.
 fn signed_if_equal<'a>(claimed: &str, signed: &'a str) -> &'a str {
     if claimed.eq_ignore_ascii_case(signed) {
         signed
@@ -80,6 +82,7 @@ pub(super) async fn login(cx: Cx<'_>, request: AzureLoginRequest) -> Result<Resp
     let claims = verify_access_token(cx, &config, request.jwt.reveal()).await?;
     let mut principal = AzurePrincipal::from_claims(&claims);
     require(!principal.id.is_empty(), "the token has no oid claim")?;
+
     let mut resource = resource_id_claim(&claims);
     if role.has_resource_bounds() {
         role.check_identity_bounds(&principal)?;
@@ -102,6 +105,7 @@ pub(super) async fn login(cx: Cx<'_>, request: AzureLoginRequest) -> Result<Resp
         }
     }
     let grant = cloud::authorize_login(cx, &request.role, &role, &principal)?;
+
     let scale_set = match principal.scale_set.as_str() {
         "" => signed_if_equal(&request.vmss_name, principal.scale_set_name()),
         name => name,
@@ -121,6 +125,8 @@ pub(super) async fn login(cx: Cx<'_>, request: AzureLoginRequest) -> Result<Resp
         ("vm_name", &principal.machine),
         ("vmss_name", scale_set),
     ]);
+
+    // Warn about request fields that neither the access token nor Resource Manager confirms.
     let claimed = [
         ("resource_group_name", request.resource_group_name.as_str()),
         ("resource_id", &request.resource_id),
@@ -141,6 +147,7 @@ pub(super) async fn login(cx: Cx<'_>, request: AzureLoginRequest) -> Result<Resp
         .filter(|(name, value)| !is_confirmed(name, value))
         .map(|(name, _)| format!("{name} is ignored: the access token does not confirm it"))
         .collect();
+
     metadata.retain(|_, value| !value.is_empty());
     let alias = LoginAlias {
         name: principal.id.clone(),

@@ -1,4 +1,4 @@
-//! The fields of a login request.
+//! The request fields of an Azure login.
 
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! Asks Azure Resource Manager where a principal runs.
+//! Queries Azure Resource Manager for the resource in which a principal runs.
 //!
 //! Invariant: a location or a scale set is taken only from the resource that the token names. One user-assigned identity can belong to
 //! many resources, and a client could name any of them (CVE-2025-3879).
@@ -25,7 +25,7 @@ use crate::{
 const COMPUTE_API_VERSION: &str = "2023-03-01";
 const IDENTITY_API_VERSION: &str = "2023-01-31";
 const PROVIDERS_API_VERSION: &str = "2021-04-01";
-/// Of the identities in one resource group.
+/// Maximum number of pages that are read when listing the identities of one resource group.
 const MAX_PAGES: usize = 50;
 
 #[derive(Default, Deserialize)]
@@ -40,16 +40,16 @@ struct ArmResource {
 #[serde(default, rename_all = "camelCase")]
 struct ArmIdentity {
     principal_id: Option<String>,
-    /// By resource ID.
+    /// Keyed by resource ID.
     user_assigned_identities: Option<BTreeMap<String, ArmProperties>>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct ArmProperties {
-    /// Of a user-assigned identity.
+    /// Set for a user-assigned identity.
     principal_id: Option<String>,
-    /// Of a virtual machine in a flexible scale set.
+    /// Set for a virtual machine in a flexible scale set.
     virtual_machine_scale_set: Option<ArmResourceReference>,
 }
 
@@ -79,7 +79,7 @@ struct ArmResourceType {
 }
 
 impl ArmResource {
-    /// Whether this is the user-assigned identity of `principal`.
+    /// Whether this resource is the user-assigned identity with this principal ID.
     fn is_identity_of(&self, principal_id: &str) -> bool {
         let id = self
             .properties
@@ -89,7 +89,7 @@ impl ArmResource {
     }
 }
 
-/// Adds to `who` what Resource Manager confirms. `signed` is the resource ID in the token. Returns the resource ID that was confirmed.
+/// Fills in the fields of `principal` that Resource Manager confirms, and returns the confirmed resource ID. `token_resource_id` is the resource ID in the access token.
 pub(super) async fn locate_principal<'a>(
     api: &CloudJsonApi<'_, AzureApiClient>,
     role: &AzureRole,
@@ -118,9 +118,12 @@ pub(super) async fn locate_principal<'a>(
         }
         return Ok(token_resource_id);
     }
+
+    // The token names no resource, or only a user-assigned identity, so confirm the request's fields.
     require(
         role.bound_locations.is_empty() && role.bound_scale_sets.is_empty(),
-        "bound_locations and bound_scale_sets require an access token that names its resource in xms_az_rid or xms_mirid",
+        "bound_locations and bound_scale_sets require an access token that names its resource in \
+         xms_az_rid or xms_mirid",
     )?;
     let (subscription, group) = if request.resource_id.is_empty() {
         (
@@ -135,12 +138,13 @@ pub(super) async fn locate_principal<'a>(
         fetch_resource_with_identity(api, &id, &principal.id).await?;
         (id.subscription, id.resource_group)
     };
+
     subscription.clone_into(&mut principal.subscription);
     group.clone_into(&mut principal.resource_group);
     Ok(&request.resource_id)
 }
 
-/// The resource `id`, if `principal` is one of its managed identities.
+/// Fetches the resource `id`, and fails unless `principal_id` is one of its managed identities.
 async fn fetch_resource_with_identity(
     api: &CloudJsonApi<'_, AzureApiClient>,
     id: &AzureResourceId<'_>,
@@ -149,6 +153,7 @@ async fn fetch_resource_with_identity(
     let resource = fetch_resource(api, id).await?;
     let mut resource =
         resource.ok_or_else(|| Failure::bad_request("the resource does not exist"))?;
+
     let identity = resource.identity.take().unwrap_or_default();
     let assigned = identity.user_assigned_identities.unwrap_or_default();
     let assigned_principal_ids = assigned.values().map(|candidate| &candidate.principal_id);
@@ -161,6 +166,7 @@ async fn fetch_resource_with_identity(
     {
         return Ok(resource);
     }
+
     // A flexible scale set lists its identities without their principal IDs.
     for (id, properties) in &assigned {
         if let (None, Some(id)) = (&properties.principal_id, AzureResourceId::parse(id))
@@ -194,7 +200,7 @@ async fn fetch_resource(
     .await
 }
 
-/// The newest version of the API for this type of resource. A preview counts only if there is no other.
+/// The newest API version for this type of resource. A preview version is used only if there is no other.
 async fn newest_api_version(
     api: &CloudJsonApi<'_, AzureApiClient>,
     id: &AzureResourceId<'_>,
@@ -211,14 +217,15 @@ async fn newest_api_version(
     newest.ok_or_else(|| Failure::bad_request("the type of the resource does not exist"))
 }
 
-/// The resource group that holds `principal` as a user-assigned identity. For workload identity federation, where there is no resource.
+/// Finds the resource group that holds `principal_id` as a user-assigned identity. Used for workload identity federation, where there is no resource.
 async fn find_identity_resource_group<'a>(
     api: &CloudJsonApi<'_, AzureApiClient>,
     role: &'a AzureRole,
     request: &'a AzureLoginRequest,
     principal_id: &str,
 ) -> Result<&'a str, Failure> {
-    let (subscription, claimed_group) = (&request.subscription_id, &request.resource_group_name);
+    let subscription = &request.subscription_id;
+    let claimed_group = &request.resource_group_name;
     require(
         !subscription.is_empty() && !claimed_group.is_empty(),
         "subscription_id and resource_group_name are required",
@@ -227,6 +234,7 @@ async fn find_identity_resource_group<'a>(
         satisfies_bound(&role.bound_subscription_ids, subscription),
         "subscription not authorized",
     )?;
+
     // In AKS, clients send the resource group of their node.
     let groups = match role.bound_resource_groups.as_slice() {
         [] => std::slice::from_ref(claimed_group),
@@ -266,10 +274,11 @@ async fn lists_identity(
         {
             return Ok(true);
         }
+
         let Some(next) = page.next_link.filter(|link| !link.is_empty()) else {
             return Ok(false);
         };
-        // Only its query, so that the token goes nowhere else.
+        // Use only the link's query, so that the access token is never sent to another host or path.
         let next = Url::parse(&next).map_err(|_| api.unavailable("malformed nextLink"))?;
         url.set_query(next.query());
     }

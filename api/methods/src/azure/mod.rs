@@ -1,12 +1,11 @@
-//! Azure: managed identities and service principals log in with an access token of Entra ID.
+//! The Azure auth method: managed identities and service principals log in with an Entra ID access token.
 //!
-//! Stored: the [`AzureConfig`] of the mount, its client secret and its roles.
+//! Storage: the mount's [`AzureConfig`], its client secret and its roles.
 //!
 //! Invariants
 //! - The token is signed by the tenant's keys, names the tenant as its issuer (all tenants share keys), and is for the configured resource.
-//! - Subscription, resource group, scale set and location are those that the token states or Resource Manager confirms. What a client sends
-//!   beside the token admits nobody by itself (CVE-2025-3879).
-//! - A mount without credentials fetches only public keys, so there a role with `bound_locations` refuses every login.
+//! - Subscription, resource group, scale set and location are those that the token states or Resource Manager confirms. The other request fields never authorize a login by themselves (CVE-2025-3879).
+//! - A mount without credentials fetches only public keys, so its roles with `bound_locations` reject every login.
 
 use strongroom_kit::{
     Endpoints, Feature, LoginGrant, Placement, delete, list, list_records, read, write,

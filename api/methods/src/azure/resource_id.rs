@@ -8,10 +8,10 @@ pub(super) struct AzureResourceId<'a> {
     pub(super) subscription: &'a str,
     pub(super) resource_group: &'a str,
     pub(super) namespace: &'a str,
-    /// Of the top-level resource.
+    /// The type of the top-level resource.
     resource_type: &'a str,
     pub(super) name: &'a str,
-    /// Types and names, in turns.
+    /// The alternating types and names of child resources.
     children: Vec<&'a str>,
 }
 
@@ -33,8 +33,12 @@ impl<'a> AzureResourceId<'a> {
         else {
             return None;
         };
+
         let keywords = [subscriptions, groups, providers].map(str::to_ascii_lowercase);
-        (keywords == ["subscriptions", "resourcegroups", "providers"]).then(|| Self {
+        if keywords != ["subscriptions", "resourcegroups", "providers"] {
+            return None;
+        }
+        Some(Self {
             subscription,
             resource_group,
             namespace,
@@ -55,7 +59,7 @@ impl<'a> AzureResourceId<'a> {
             && (self.has_type(VIRTUAL_MACHINES) || self.has_type(VIRTUAL_MACHINE_SCALE_SETS))
     }
 
-    /// Without the namespace, such as `sites/slots`.
+    /// The resource type including child types but not the namespace, such as `sites/slots`.
     pub(super) fn full_type(&self) -> String {
         let types = [self.resource_type]
             .into_iter()
@@ -63,7 +67,7 @@ impl<'a> AzureResourceId<'a> {
         Vec::from_iter(types).join("/")
     }
 
-    /// Of the resource that has the identity: for a member of a uniform scale set, that is the scale set.
+    /// The URL path of the resource that has the identity. For a member of a uniform scale set, that is the scale set.
     pub(super) fn path_segments(&self) -> Vec<&'a str> {
         let mut path = vec![
             "subscriptions",

@@ -1,4 +1,4 @@
-//! Roles: which principals they are for, and what those get.
+//! Azure roles: which principals can log in, and the settings of their tokens.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,8 @@ use crate::{
     cloud::{self, CloudRole, satisfies_bound, string_claim},
 };
 
-pub(super) const LOCATIONS_UNVERIFIABLE_MESSAGE: &str = "bound_locations cannot be checked until the mount has client_secret or use_server_credentials, so this role rejects every login";
+pub(super) const LOCATIONS_UNVERIFIABLE_MESSAGE: &str = "bound_locations cannot be checked until \
+    the mount has client_secret or use_server_credentials, so this role rejects every login";
 
 with_token_settings! {
     /// Settings of an Azure role. A login must satisfy every constraint that is set.
@@ -62,7 +63,7 @@ impl StoredRecord for AzureRole {
     const FOLDER: &str = "role";
 }
 
-/// What a token and Resource Manager say of the token's owner; empty: not known.
+/// The owner of an access token, as the token and Resource Manager describe it. Unknown fields are empty.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct AzurePrincipal {
     pub(super) id: String,
@@ -85,8 +86,9 @@ pub(super) fn resource_id_claim(claims: &Value) -> &str {
 }
 
 impl AzurePrincipal {
-    /// A token of a flexible scale set names only the virtual machine, which Azure calls `SCALESET_` and eight hexadecimal digits.
-    /// After a lookup, its name does not count.
+    /// The name of the principal's scale set.
+    ///
+    /// A token from a flexible scale set names only the virtual machine, which Azure calls `SCALESET_` plus eight hexadecimal digits. After a lookup, which sets `location`, the machine's name is no longer used.
     pub(super) fn scale_set_name(&self) -> &str {
         match self.machine.rsplit_once('_') {
             Some((name, id))
@@ -114,6 +116,7 @@ impl AzurePrincipal {
                 .collect(),
             ..Self::default()
         };
+
         // Where a user-assigned identity is defined does not say where it is used.
         let Some(id) = AzureResourceId::parse(resource_id_claim(claims))
             .filter(|id| !id.has_type(USER_ASSIGNED_IDENTITIES))
@@ -136,7 +139,7 @@ fn is_unrestricted(bound: &[String]) -> bool {
 }
 
 impl AzureRole {
-    /// Whether it restricts where a principal runs.
+    /// Whether the role restricts where a principal runs.
     pub(super) fn has_resource_bounds(&self) -> bool {
         let bounds = [
             &self.bound_locations,
@@ -148,7 +151,8 @@ impl AzureRole {
     }
 
     pub(super) fn check_identity_bounds(&self, principal: &AzurePrincipal) -> Result<(), Failure> {
-        let (ids, groups) = (&self.bound_service_principal_ids, &self.bound_group_ids);
+        let ids = &self.bound_service_principal_ids;
+        let groups = &self.bound_group_ids;
         require(
             is_unrestricted(ids) || satisfies_bound(ids, &principal.id),
             "service principal not authorized",
@@ -209,8 +213,10 @@ pub(super) async fn write_role(
 ) -> Result<Response, Failure> {
     cloud::reject_unknown_bounds(cx, &change)?;
     let mut role = change.apply_to(case_insensitive::find(cx, &change.name).await?)?;
-    cloud::older_names!(cx, change, role: max_ttl token_max_ttl, num_uses token_num_uses, period token_period, policies token_policies, ttl token_ttl);
+    cloud::older_names!(cx, change, role: max_ttl token_max_ttl, num_uses token_num_uses,
+        period token_period, policies token_policies, ttl token_ttl);
     role.settle_at(cx.store.feature_level())?;
+
     let bounds = [
         &role.bound_group_ids,
         &role.bound_locations,
@@ -224,6 +230,7 @@ pub(super) async fn write_role(
         // hvac's tests match this text.
         "must have at least one bound constraint when creating/updating a role",
     )?;
+
     cx.store.put(&change.name.fold_case(), &role)?;
     let response = Response::default();
     if role.bound_locations.is_empty() || cx.store.contains::<AzureClientSecret>("").await? {

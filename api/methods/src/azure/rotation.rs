@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{check::require, cloud::api::CloudJsonApi};
 
-/// How old a new secret is before it is used, and how often that is checked.
+/// The minimum age of a new secret before it is used, and the interval of the task that completes rotations.
 pub(super) const PROPAGATION_DELAY: Duration = Duration::from_secs(60);
 
 #[derive(Deserialize)]
@@ -64,6 +64,7 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let no_secret = || Failure::bad_request("the mount has no client_secret to rotate");
     let config: AzureConfig = cx.store.get("").await?.ok_or_else(no_secret)?;
     let mut stored: AzureClientSecret = cx.store.get("").await?.ok_or_else(no_secret)?;
+
     // The old secrets are removed, so the mount would be locked out when the new one expires.
     require(
         config.root_password_ttl().0 >= 3600,
@@ -72,13 +73,14 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let expiry = i64::try_from(cx.now().saturating_add(config.root_password_ttl().0)).ok();
     let expiry = expiry.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
     let expiry = expiry.ok_or_else(|| Failure::bad_request("root_password_ttl is too long"))?;
+
     let name = format!("strongroom-{}", random::uuid()?);
     let body =
         json!({"passwordCredential": {"displayName": name, "endDateTime": expiry.to_string()}});
     let graph = AzureApiClient::graph(cx, &config, &stored.current)?;
     let add_password = async {
         let application = fetch_application(&graph.api(), &config.client_id).await?;
-        // A secret whose response is lost is known to nobody, and the next rotation removes it.
+        // Not retried: no one knows a secret whose response is lost. The next rotation removes it.
         let api = CloudJsonApi {
             retry: Retry::NEVER,
             ..graph.api()
@@ -93,6 +95,7 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
             added.ok_or_else(application_not_found)?,
         ))
     };
+
     let (existing_passwords, added) = with_external_timeout(add_password).await?;
     stored.obsolete = existing_passwords
         .into_iter()
@@ -105,7 +108,7 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     cx.store.put("", &stored)
 }
 
-/// Switches to the new secret and removes the older ones. What fails is repeated the next time.
+/// Switches to the new secret, or removes the obsolete ones. A step that fails is retried by the next run.
 pub(super) async fn complete_rotation(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let Some(mut stored) = cx.store.get::<AzureClientSecret>("").await? else {
         return Ok(());
@@ -117,6 +120,7 @@ pub(super) async fn complete_rotation(cx: Cx<'_>, (): ()) -> Result<(), Failure>
         None if !stored.obsolete.is_empty() => &stored.current,
         _ => return Ok(()),
     };
+
     let config: AzureConfig = cx.store.get_or_not_found("").await?;
     let graph = AzureApiClient::graph(cx, &config, secret)?;
     let api = graph.api();
@@ -124,9 +128,10 @@ pub(super) async fn complete_rotation(cx: Cx<'_>, (): ()) -> Result<(), Failure>
     if let Some(next) = stored.next.take() {
         stored.current = next.secret;
         cx.store.put("", &stored)?;
-        // The removal is a later run's, so that no login still uses the old secret.
+        // A later run removes the old secret, so that no login is still using it.
         return Ok(());
     }
+
     let url = api.url(
         &["v1.0", "applications", &application.id, "removePassword"],
         &[],
@@ -137,6 +142,7 @@ pub(super) async fn complete_rotation(cx: Cx<'_>, (): ()) -> Result<(), Failure>
             with_external_timeout(api.fetch_json::<IgnoredAny>(&url, Some(&body))).await?;
         }
     }
+
     stored.obsolete.clear();
     cx.store.put("", &stored)
 }

@@ -21,7 +21,7 @@ const TENANT_CACHE_AGES: CacheMaxAges = CacheMaxAges {
 static TENANT_CACHE: LazyLock<FetchCache<AzureTenant, Failure>> =
     LazyLock::new(|| FetchCache::new(1_000));
 
-/// From the discovery document.
+/// The fields of a tenant's discovery document that a login uses.
 #[derive(Deserialize)]
 pub(super) struct AzureTenant {
     /// `https://HOST/TENANT_ID/`.
@@ -34,14 +34,17 @@ pub(super) fn id_from_issuer(issuer: &str) -> &str {
     issuer.split('/').nth(3).unwrap_or_default()
 }
 
-/// The tenant at the first of `urls` that responds.
+/// Returns the cached discovery document, or fetches it from the first of `urls` that responds.
 pub(super) async fn discover(urls: &[String], retry: Retry) -> Result<Arc<AzureTenant>, Failure> {
     let fetch = Box::pin(async {
         for url in urls {
             match fetch_discovery_document(url, retry).await {
                 Ok(tenant) => return Ok(tenant),
                 Err(error) => {
-                    tracing::warn!(%error, "failed to fetch the discovery document of an Azure tenant")
+                    tracing::warn!(
+                        %error,
+                        "failed to fetch the discovery document of an Azure tenant"
+                    )
                 }
             }
         }
@@ -53,10 +56,8 @@ pub(super) async fn discover(urls: &[String], retry: Retry) -> Result<Arc<AzureT
 }
 
 async fn fetch_discovery_document(url: &str, retry: Retry) -> Result<AzureTenant, String> {
-    let (url, trust) = (
-        format!("{url}/.well-known/openid-configuration"),
-        ServerTrust::default(),
-    );
+    let url = format!("{url}/.well-known/openid-configuration");
+    let trust = ServerTrust::default();
     let response = OutboundRequest::get(&url, &trust)
         .with_retry(retry)
         .send()

@@ -12,12 +12,12 @@ use x509_parser::{
     asn1_rs::Tag,
     certificate::X509Certificate,
     der_parser::parse_der,
-    extensions::{GeneralName, ParsedExtension as Parsed},
+    extensions::{GeneralName, ParsedExtension},
     time::ASN1Time,
     x509::{AttributeTypeAndValue, X509Name},
 };
 
-/// Intermediate CAs that are considered for a certificate that webpki refuses.
+/// Maximum number of intermediate CAs that [`verify_legacy_chain`] considers.
 const MAX_INTERMEDIATES: usize = 8;
 
 /// The certificates in a PEM text. As in Vault, a damaged one does not hide the others.
@@ -29,7 +29,7 @@ pub(super) fn parse_pem_certificates(text: &str) -> Vec<CertificateDer<'static>>
         .collect()
 }
 
-/// A client's certificate, or one above it.
+/// The attributes of a client certificate, or of a CA certificate in its chain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct CertificateAttributes {
     pub(super) common_name: String,
@@ -38,9 +38,9 @@ pub(super) struct CertificateAttributes {
     pub(super) dns_sans: Vec<String>,
     pub(super) email_sans: Vec<String>,
     pub(super) uri_sans: Vec<String>,
-    /// By OID, for those that hold a text.
+    /// The OID and value of each extension whose value is a string.
     pub(super) extensions: Vec<(String, String)>,
-    /// Decimal.
+    /// The serial number in decimal.
     pub(super) serial: String,
     pub(super) subject_key_id: String,
     pub(super) authority_key_id: String,
@@ -75,19 +75,20 @@ fn common_name(name: &X509Name<'_>) -> String {
         .unwrap_or_default()
 }
 
-/// As `12:ab:…`.
+/// Formats bytes as `12:ab:…`.
 fn colon_hex(bytes: &[u8]) -> String {
     let bytes: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     bytes.join(":")
 }
 
 impl CertificateAttributes {
-    /// `None`: it cannot be read.
+    /// Returns `None` if the certificate is malformed.
     pub(super) fn from_der(der: &[u8]) -> Option<Self> {
         let (rest, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
         if !rest.is_empty() {
             return None;
         }
+
         let mut attributes = Self {
             common_name: common_name(certificate.subject()),
             organizations: attribute_strings(certificate.subject().iter_organization()),
@@ -98,18 +99,20 @@ impl CertificateAttributes {
             issuer: certificate.issuer().as_raw().to_vec(),
             ..Self::default()
         };
+
         for extension in certificate.extensions() {
             let parsed = extension.parsed_extension();
-            if let Parsed::SubjectKeyIdentifier(id) = parsed {
+            if let ParsedExtension::SubjectKeyIdentifier(id) = parsed {
                 attributes.subject_key_id = colon_hex(id.0);
-            } else if let Parsed::AuthorityKeyIdentifier(id) = parsed {
+            } else if let ParsedExtension::AuthorityKeyIdentifier(id) = parsed {
                 let id = id.key_identifier.as_ref();
                 attributes.authority_key_id = id.map_or_else(String::new, |id| colon_hex(id.0));
-            } else if let Parsed::SubjectAlternativeName(names) = parsed {
+            } else if let ParsedExtension::SubjectAlternativeName(names) = parsed {
                 attributes.add_subject_alt_names(&names.general_names);
-            } else if matches!(parsed, Parsed::ParseError { .. }) {
+            } else if matches!(parsed, ParsedExtension::ParseError { .. }) {
                 return None;
             }
+
             let text = parse_der(extension.value).ok();
             if let Some(text) = text.as_ref().and_then(|(_, value)| value.as_str().ok()) {
                 attributes
@@ -143,7 +146,7 @@ pub(super) fn is_ca(certificate: &[u8]) -> bool {
     x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.is_ca())
 }
 
-/// The issuer of a certificate that a role trusts directly: one of the `configured` certificates, or of those `shown` by the client.
+/// Finds the issuer of a certificate that a role trusts directly, among the `configured` certificates and those `presented` by the client.
 pub(super) fn find_issuer(
     leaf: &[u8],
     configured: &[CertificateDer<'_>],
@@ -151,7 +154,8 @@ pub(super) fn find_issuer(
 ) -> Option<Vec<u8>> {
     let key_id = CertificateAttributes::from_der(leaf)?.authority_key_id;
     let (_, parsed) = x509_parser::parse_x509_certificate(leaf).ok()?;
-    // A second key that fits a given signature is easy to compute, so a client's word counts only for the key that the CA has named.
+
+    // A second key that fits a given signature is easy to compute, so a presented certificate is accepted only if its key matches the authority key ID that the CA signed.
     let matches_key_id = |candidate: &&[u8]| {
         x509_parser::parse_x509_certificate(candidate).is_ok_and(|(_, candidate)| {
             let key = &candidate.public_key().subject_public_key.data;
@@ -166,6 +170,7 @@ pub(super) fn find_issuer(
                     .is_ok()
         })
     };
+
     let presented = presented.iter().map(Vec::as_slice).filter(matches_key_id);
     let mut candidates = configured
         .iter()
@@ -174,7 +179,7 @@ pub(super) fn find_issuer(
     candidates.find(has_issued).map(<[u8]>::to_vec)
 }
 
-/// The certificates from the client's up to one of `trusted`, if there is such a way; `now` in seconds since the Unix epoch.
+/// Returns the chain from the client's certificate up to one of `trusted`, or `None` if there is no valid chain. `now` is in seconds since the Unix epoch.
 pub(super) fn verify_chain(
     presented: &[Vec<u8>],
     trusted: &[CertificateDer<'_>],
@@ -186,14 +191,15 @@ pub(super) fn verify_chain(
         .any(|certificate| certificate.as_ref() == leaf)
         && (is_ca(trusted.first()?) || !is_ca(leaf))
     {
-        // The role knows this very client.
+        // The role trusts this exact certificate.
         let (_, parsed) = x509_parser::parse_x509_certificate(leaf).ok()?;
         return is_valid_at(&parsed, now).then(|| vec![leaf.clone()]);
     }
     if !is_ca(trusted.first()?) {
-        // The role is for single clients. Their CA is listed for revocation checks, not to admit its other clients.
+        // The role is for individual certificates. Their CA is listed for revocation checks, not to admit its other clients.
         return None;
     }
+
     let leaf_der = CertificateDer::from(leaf.as_slice());
     let intermediates: Vec<_> = intermediates
         .iter()
@@ -202,6 +208,7 @@ pub(super) fn verify_chain(
     if let Some(chain) = verify_legacy_chain(&leaf_der, &intermediates, trusted, now) {
         return Some(chain);
     }
+
     let end_entity = EndEntityCert::try_from(&leaf_der).ok()?;
     trusted.iter().find_map(|root| {
         let (_, parsed) = x509_parser::parse_x509_certificate(root).ok()?;
@@ -233,7 +240,7 @@ pub(super) fn verify_chain(
     })
 }
 
-/// As [`verify_chain`], for an X.509 version 1 or `CA:TRUE` certificate, which webpki refuses as an end entity.
+/// Like [`verify_chain`], for an X.509 version 1 or `CA:TRUE` certificate, which webpki rejects as an end entity.
 fn verify_legacy_chain(
     leaf: &CertificateDer<'_>,
     presented: &[CertificateDer<'_>],
@@ -261,7 +268,7 @@ fn verify_legacy_chain(
     None
 }
 
-/// Whether `certificate` is a CA whose path length allows so many `intermediates` below it.
+/// Whether `certificate` is a CA whose path length constraint allows this many `intermediates` below it.
 fn may_issue(certificate: &[u8], intermediates: usize) -> bool {
     x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| {
         let constraints = parsed.basic_constraints().ok().flatten();

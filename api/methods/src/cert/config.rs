@@ -1,4 +1,4 @@
-//! Settings of the mount.
+//! The configuration of a certificate auth mount.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -63,12 +63,14 @@ pub(super) async fn write_config(
             "invalid cache size, must be >= 2 and <= 100000",
         ));
     }
+
     let feature_level = cx.store.feature_level();
     Feature::VaultSettings.require_for(
         "enable_metadata_on_failures",
         config.enable_metadata_on_failures,
         feature_level,
     )?;
+
     let mut response = Response::default();
     if let Err(reason) = Feature::VaultSettings.require_for(
         "role_cache_size",
@@ -78,6 +80,7 @@ pub(super) async fn write_config(
         config.role_cache_size = 0;
         response = response.with_warning(format!("ignored {reason}"));
     }
+
     cx.store.put("", &config)?;
     Ok(response)
 }

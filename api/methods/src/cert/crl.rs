@@ -20,9 +20,9 @@ use x509_parser::{prelude::FromDer as _, revocation_list::CertificateRevocationL
 
 use super::chain::CertificateAttributes;
 
-/// Largest list that is fetched, bytes.
+/// Size limit of a CRL that is fetched from a URL.
 const MAX_CRL_BYTES: usize = 32 << 20;
-/// How often a list is fetched: by each node that handles logins, and by the leader, which stores it.
+/// How often a CRL is fetched: by each node that handles logins, and by the leader, which stores it.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(10 * 60);
 const BYPASS_CACHE: CacheMaxAges = CacheMaxAges {
     fresh: Duration::ZERO,
@@ -35,21 +35,21 @@ const CRL_CACHE_AGES: CacheMaxAges = CacheMaxAges {
 static CRL_CACHE: LazyLock<FetchCache<RevokedSerials, OutboundError>> =
     LazyLock::new(|| FetchCache::new(1_000));
 
-/// What is on a list.
+/// The issuer and serial numbers of a CRL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RevokedSerials {
-    /// Who has issued the certificates: the name in DER, in hexadecimal digits. Empty in an imported list, which holds for any issuer.
+    /// The issuer's name as hex-encoded DER. Empty in an imported CRL, which then applies to any issuer.
     issuer: String,
-    /// Decimal.
+    /// Serial numbers in decimal.
     serials: BTreeSet<String>,
 }
 
-/// A list as it is stored.
+/// A stored CRL.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct CertAuthCrl {
-    /// Empty: it was given as such.
+    /// Empty if the CRL was uploaded.
     url: String,
-    /// As of the last [`refresh_crls`], and what logins have found since.
+    /// The content as of the last [`refresh_crls`], plus revocations that logins have found since.
     revoked: RevokedSerials,
 }
 
@@ -62,7 +62,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// PEM or DER.
+/// Parses a CRL in PEM or DER format.
 pub(super) fn parse(crl: &[u8]) -> Option<RevokedSerials> {
     let block = str::from_utf8(crl).ok().and_then(pem::first);
     let der = block.as_ref().map_or(crl, |der| der.as_slice());
@@ -103,8 +103,7 @@ async fn fetch_cached(url: &str, ages: CacheMaxAges) -> Result<Arc<RevokedSerial
     CRL_CACHE.get_or_fetch(url, ages, fetch).await
 }
 
-/// Whether one of `chain` is on a list of the mount. A revocation that only this node has fetched so far is stored, so that a client
-/// that was refused once stays refused after a restart.
+/// Whether a certificate of `chain` is on one of the mount's CRLs. A revocation that only this node has fetched so far is stored, so that a rejected client stays rejected after a restart.
 pub(super) async fn is_revoked(
     cx: Cx<'_>,
     chain: &[CertificateAttributes],
@@ -123,7 +122,8 @@ pub(super) async fn is_revoked(
                     && (revoked.issuer.is_empty() || revoked.issuer == hex(&candidate.issuer))
             })
         };
-        // Either may be the newer one: this node may have been unable to fetch what the leader has stored.
+
+        // Check both copies, since either may be newer: this node may have been unable to fetch what the leader has stored.
         if find_revoked(&crl.revoked).is_some() {
             return Ok(true);
         }
@@ -140,11 +140,11 @@ pub(super) async fn is_revoked(
     Ok(false)
 }
 
-/// Stores the current content of every list that has a URL, so that it outlasts a restart while the URL is down.
+/// Stores the current content of every CRL that has a URL, so that it survives a restart while the URL is unavailable.
 pub(super) async fn refresh_crls(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let mut outcome = Ok(());
     for name in cx.store.names::<CertAuthCrl>("").await? {
-        // One list that cannot be stored must not hold up the others.
+        // One CRL that cannot be stored must not block the others.
         outcome = outcome.and(refresh_crl(cx, &name).await);
     }
     outcome
@@ -162,7 +162,7 @@ async fn refresh_crl(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
             cx.store.put(name, &crl)?;
             cx.store.commit_now().await
         }
-        // `fetched` has logged it.
+        // `fetch_cached` has logged the error.
         Err(_) => Ok(()),
     }
 }
@@ -202,6 +202,7 @@ pub(super) async fn write_crl(
             parsed.ok_or_else(|| Failure::bad_request("failed to parse CRL"))?
         }
     };
+
     let url = if crl.is_empty() { url } else { String::new() };
     cx.store
         .put(&name.fold_case(), &CertAuthCrl { url, revoked })
@@ -245,7 +246,7 @@ pub(super) async fn delete_crl(cx: Cx<'_>, NamePath { name }: NamePath) -> Resul
     Ok(())
 }
 
-/// Stores a CRL of which only the decimal serial numbers are known, so they count for any issuer. `url` may be empty, and is not fetched.
+/// Stores a CRL of which only the decimal serial numbers are known, so they apply to any issuer. `url` may be empty, and is not fetched by this call.
 pub fn import_crl(
     cx: Cx<'_>,
     name: &str,

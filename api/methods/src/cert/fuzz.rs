@@ -51,7 +51,7 @@ pub(super) fn issue_certificate(key: &KeyPair, usage: ExtendedKeyUsagePurpose) -
     params.signed_by(key, &*CA).unwrap().der().to_vec()
 }
 
-/// No certificate is trusted but the one that was issued.
+/// Checks that only the certificate that the CA issued is trusted.
 fn fuzz_certificate(input: &[u8]) -> bool {
     let trusted = chain::verify_chain(
         &[input.to_vec()],

@@ -1,4 +1,4 @@
-//! Logins by certificate, and renewals, for which it has to be shown again.
+//! Login with a TLS client certificate, and token renewal, for which the certificate must be presented again.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -23,14 +23,14 @@ pub(super) struct CertLoginRequest {
     name: String,
 }
 
-/// A client that a role is for.
+/// A client certificate and the role that accepts it.
 struct CertRoleMatch {
     role_name: String,
     role: CertRole,
     client: CertificateAttributes,
 }
 
-/// The role of this name, or the first one, that trusts the client's certificate and is for it.
+/// Finds the role that trusts the client's certificate and whose constraints it meets: the role `name` or, if `name` is empty, the first by precedence.
 async fn match_role(cx: Cx<'_>, name: &str) -> Result<CertRoleMatch, Failure> {
     let presented = cx.request.certificates;
     let Some(leaf) = presented.first() else {
@@ -43,7 +43,9 @@ async fn match_role(cx: Cx<'_>, name: &str) -> Result<CertRoleMatch, Failure> {
         "" => role::names_by_precedence(cx, leaf).await?,
         name => vec![name.fold_case()],
     };
-    let (mut is_trusted, mut ocsp_error) = (false, None);
+
+    let mut is_trusted = false;
+    let mut ocsp_error = None;
     for name in names {
         let Some(role) = role::find_role(cx, &name).await? else {
             continue;
@@ -52,6 +54,7 @@ async fn match_role(cx: Cx<'_>, name: &str) -> Result<CertRoleMatch, Failure> {
             continue;
         };
         is_trusted = true;
+
         let chain_attributes: Option<Vec<_>> = chain
             .iter()
             .map(|der| CertificateAttributes::from_der(der))
@@ -60,6 +63,7 @@ async fn match_role(cx: Cx<'_>, name: &str) -> Result<CertRoleMatch, Failure> {
         if !role.matches_constraints(&client) || crl::is_revoked(cx, &chain_attributes).await? {
             continue;
         }
+
         match role.passes_ocsp(&chain, cx.now()).await {
             Ok(true) => {
                 return Ok(CertRoleMatch {
@@ -69,11 +73,12 @@ async fn match_role(cx: Cx<'_>, name: &str) -> Result<CertRoleMatch, Failure> {
                 });
             }
             Ok(false) => {}
-            // This role may admit the client once the outage is over.
+            // Keep reporting the outage: the earlier role may admit the client once it is over.
             Err(_) if ocsp_error == Some(OcspError::Unavailable) => {}
             Err(error) => ocsp_error = Some(error),
         }
     }
+
     let no_match =
         "no chain matching all constraints of a role was found for the client certificate";
     Err(match (is_trusted, ocsp_error) {
@@ -92,24 +97,23 @@ pub(super) async fn login(
 ) -> Result<Result<LoginGrant, Failure>, Failure> {
     match match_role(cx, &name).await {
         Ok(matched) => build_grant(cx, matched).await.map(Ok),
-        // Keeps the revocation that `crl::is_revoked` may have stored.
+        // The inner error commits the revocation that `crl::is_revoked` may have stored.
         Err(Failure::BadRequest(reason)) => Ok(Err(rejection_with_metadata(cx, reason).await?)),
         Err(failure) => Err(failure),
     }
 }
 
-/// The error for a refused certificate, with its metadata if the mount asks for that.
+/// The error for a rejected certificate, with its metadata if `enable_metadata_on_failures` is set.
 async fn rejection_with_metadata(cx: Cx<'_>, reason: String) -> Result<Failure, Failure> {
     let config: config::CertAuthConfig = cx.store.get("").await?.unwrap_or_default();
-    let leaf = cx
-        .request
-        .certificates
-        .first()
-        .filter(|_| config.enable_metadata_on_failures);
+    if !config.enable_metadata_on_failures {
+        return Ok(Failure::BadRequest(reason));
+    }
+    let leaf = cx.request.certificates.first();
     let Some(client) = leaf.and_then(|leaf| CertificateAttributes::from_der(leaf)) else {
         return Ok(Failure::BadRequest(reason));
     };
-    // The certificate may be anybody's.
+    // The certificate is untrusted, so its fields are truncated.
     let [name, serial, subject, authority] = [
         client.common_name,
         client.serial,
@@ -118,7 +122,8 @@ async fn rejection_with_metadata(cx: Cx<'_>, reason: String) -> Result<Failure, 
     ]
     .map(|text| text.chars().take(100).collect::<String>());
     Ok(Failure::BadRequest(format!(
-        "{reason} (common_name={name:?} serial_number={serial} subject_key_id={subject} authority_key_id={authority})"
+        "{reason} (common_name={name:?} serial_number={serial} subject_key_id={subject} \
+         authority_key_id={authority})"
     )))
 }
 
@@ -138,6 +143,7 @@ async fn build_grant(
             "the certificate has no common name, which is required as the entity alias name",
         ));
     }
+
     let config: config::CertAuthConfig = cx.store.get("").await?.unwrap_or_default();
     let mut metadata = StringMap::from([
         ("cert_name".to_owned(), role_name.clone()),
@@ -152,10 +158,11 @@ async fn build_grant(
     for oid in &role.allowed_metadata_extensions {
         let mut extensions = client.extensions.iter();
         if let Some((_, value)) = extensions.find(|(extension_oid, _)| extension_oid == oid) {
-            // Policies take no dots there.
+            // Policy templates do not allow dots in a metadata key.
             metadata.insert(oid.replace('.', "-"), value.clone());
         }
     }
+
     let alias = LoginAlias {
         name: client.common_name.clone(),
         metadata: if config.enable_identity_alias_metadata {
@@ -190,7 +197,7 @@ fn key_ids(client: &CertificateAttributes) -> String {
     [&client.subject_key_id, " ", &client.authority_key_id].concat()
 }
 
-/// Whose login it would be.
+/// Returns the name of the role that the login would use, or an empty string if none accepts the certificate.
 pub(super) async fn resolve_role_name(
     cx: Cx<'_>,
     CertLoginRequest { name }: CertLoginRequest,
@@ -202,7 +209,7 @@ pub(super) async fn resolve_role_name(
     }
 }
 
-/// What a login has kept.
+/// The data that a login stores with its token for renewals.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct CertRenewalData {
     name: String,
@@ -213,7 +220,7 @@ pub(super) struct CertRenewalData {
     key_ids: Option<String>,
 }
 
-/// A token lives on as its role says now, for who still has a certificate for it. It may be a newer one for the same name, key and CA.
+/// Renews a token with the role's current token settings. Unless `disable_binding` is set, the client must present a certificate that the role accepts; it may be a newer one with the same common name, key and CA.
 pub(super) async fn renew(cx: Cx<'_>, renewal: CertRenewalData) -> Result<TokenSettings, Failure> {
     let config: config::CertAuthConfig = cx.store.get("").await?.unwrap_or_default();
     let role = if config.disable_binding {

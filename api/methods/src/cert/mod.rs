@@ -1,12 +1,11 @@
-//! Logins by the TLS certificate that a client shows.
+//! The certificate auth method: clients log in with a TLS client certificate.
 //!
-//! Stored: the [`Settings`](config::Settings) of the mount, its roles (`certs`) and lists of revoked certificates (`crls`).
+//! Storage: the mount's [`CertAuthConfig`](config::CertAuthConfig), its roles (`certs`) and its CRLs (`crls`).
 //!
 //! Invariants
-//! - The client has the key of its certificate: the TLS handshake has shown it, here or at an authorised load balancer.
-//! - A role trusts its own certificates only: authorities, whose signature is verified up to one of them, or single clients, who are known by
-//!   the whole certificate.
-//! - No certificate of the chain is on a list.
+//! - The client holds the private key of its certificate: the TLS handshake proved it, here or at an authorized load balancer.
+//! - A role trusts only its own certificates: either CAs, to one of which the chain must verify, or individual client certificates, which must match in full.
+//! - No certificate of the chain is on a CRL.
 
 use strongroom_kit::{Endpoints, delete, list, list_records, read, settings::UNSUPPORTED, write};
 

@@ -1,9 +1,8 @@
-//! Asks whether a certificate was revoked: OCSP, RFC 6960.
+//! Checks the revocation status of a certificate with OCSP (RFC 6960).
 //!
 //! Invariants
-//! - An answer counts if the certificate's issuer has signed it, or a responder that the issuer, or the operator, lets sign such answers;
-//!   and while its time lasts.
-//! - Only servers are asked that the operator has named, or a certificate that a role trusts.
+//! - A response is accepted only during its validity period, and only if it is signed by the certificate's issuer or by a responder that the issuer or the operator has authorized.
+//! - Only servers named by the operator, or by a certificate that a role trusts, are queried.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -26,7 +25,7 @@ use self::message::{ParsedOcspCertStatus, ParsedOcspResponse, certificate_id, en
 
 mod message;
 
-/// Seconds that clocks may differ.
+/// Tolerated difference between this server's clock and a responder's.
 const CLOCK_SKEW_SECONDS: u64 = 300;
 const RESPONSE_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(5 * 60),
@@ -37,7 +36,7 @@ const REQUERY_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(1),
     usable: Duration::from_secs(1),
 };
-/// For all attempts at one server, whatever `ocsp_max_retries` says.
+/// Time limit for all attempts at one server, regardless of `ocsp_max_retries`.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 static RESPONSE_CACHE: LazyLock<FetchCache<Vec<u8>, OutboundError>> =
     LazyLock::new(|| FetchCache::new(1_000));
@@ -49,19 +48,19 @@ const ID_AD_OCSP: &str = "1.3.6.1.5.5.7.48.1";
 /// sha1WithRSAEncryption, 1.2.840.113549.1.1.5, which many responders still sign with.
 const SHA1_WITH_RSA: &[u8] = &[6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 5];
 
-/// What a role says about OCSP.
+/// The OCSP settings of a role.
 pub(super) struct OcspCheckOptions<'a> {
-    /// Instead of those that certificates name.
+    /// Responder URLs to use instead of those in the certificate.
     pub(super) server_overrides: &'a [String],
-    /// Who may sign answers besides the issuer.
+    /// Certificates that may sign responses, in addition to the issuer.
     pub(super) trusted_signers: Vec<CertificateDer<'static>>,
-    /// All servers must say that it is good.
+    /// Requires every server to report the certificate as good.
     pub(super) query_all_servers: bool,
     /// Admits a client if the servers are unreachable or do not know its certificate.
     pub(super) fail_open: bool,
-    /// Seconds since a response's `thisUpdate`, at most; 0: no limit.
+    /// Maximum time since a response's `thisUpdate`. 0 means no limit.
     pub(super) max_age_seconds: u64,
-    /// How often a query to an unavailable server is repeated.
+    /// Maximum number of retries of a query to an unavailable server.
     pub(super) max_retries: u64,
 }
 
@@ -69,7 +68,8 @@ pub(super) struct OcspCheckOptions<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum OcspError {
     #[error(
-        "OCSP needs the certificate's issuer; add it to the role's certificate or ocsp_ca_certificates"
+        "OCSP needs the certificate's issuer; add it to the role's certificate or \
+         ocsp_ca_certificates"
     )]
     NoIssuer,
     #[error("neither the certificate nor the role names an OCSP server")]
@@ -82,7 +82,7 @@ pub(super) enum OcspError {
     Unavailable,
 }
 
-/// What `answer` says of the certificate with this id, and its `thisUpdate`. `None`: nothing that counts.
+/// Returns the status and `thisUpdate` that `response` gives for `cert_id`, or `None` unless the response is authentic, current and covers that certificate.
 fn verify_response(
     response: &[u8],
     cert_id: &[u8],
@@ -103,6 +103,7 @@ fn verify_response(
     if !is_authentic {
         return None;
     }
+
     let mut singles = message::parse_single_responses(&signed.response_data)?.into_iter();
     let single = singles.find(|single| single.cert_id == cert_id)?;
     let this_update = single.this_update;
@@ -117,7 +118,8 @@ fn has_signed(signer: &[u8], response: &message::ParsedBasicOcspResponse) -> boo
     let Ok((_, signer)) = x509_parser::parse_x509_certificate(signer) else {
         return false;
     };
-    let (data, signature) = (&response.response_data, &response.signature);
+    let data = &response.response_data;
+    let signature = &response.signature;
     if response.algorithm.starts_with(SHA1_WITH_RSA) {
         let key = &signer.public_key().subject_public_key.data;
         let key = UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY, key);
@@ -125,14 +127,14 @@ fn has_signed(signer: &[u8], response: &message::ParsedBasicOcspResponse) -> boo
     }
     let info = SubjectPublicKeyInfoDer::from(signer.public_key().raw);
     RawPublicKeyEntity::try_from(&info).is_ok_and(|key| {
-        let algorithm = ALL_VERIFICATION_ALGS.iter();
-        let mut algorithm = algorithm
-            .filter(|algorithm| algorithm.signature_alg_id().as_ref() == response.algorithm);
-        algorithm.any(|algorithm| key.verify_signature(*algorithm, data, signature).is_ok())
+        ALL_VERIFICATION_ALGS
+            .iter()
+            .filter(|algorithm| algorithm.signature_alg_id().as_ref() == response.algorithm)
+            .any(|algorithm| key.verify_signature(*algorithm, data, signature).is_ok())
     })
 }
 
-/// Whether `authority` lets `signer` sign answers.
+/// Whether `ca` has authorized `signer` to sign OCSP responses.
 fn is_authorized_responder(signer: &CertificateDer<'_>, ca: &CertificateDer<'_>, now: u64) -> bool {
     let signer = EndEntityCert::try_from(signer).ok();
     let anchor = webpki::anchor_from_trusted_cert(ca).ok();
@@ -147,7 +149,7 @@ fn is_authorized_responder(signer: &CertificateDer<'_>, ca: &CertificateDer<'_>,
         .is_ok()
 }
 
-/// Servers that the certificate names.
+/// The OCSP URLs in the certificate's Authority Information Access extension.
 fn responder_urls(certificate: &X509Certificate<'_>) -> Vec<String> {
     let extensions = certificate.extensions().iter();
     let descriptions = extensions.filter_map(|extension| {
@@ -177,7 +179,7 @@ fn is_unavailable(response: &remote::OutboundResponse) -> bool {
     )
 }
 
-/// An error page is an outage, and is never cached as a response.
+/// Sends an OCSP request. An HTTP error page counts as an outage, so that it is never cached as a response.
 async fn post_request(
     url: &str,
     cert_id: &[u8],
@@ -188,6 +190,7 @@ async fn post_request(
         max_retries: u32::try_from(max_retries).unwrap_or(u32::MAX),
         is_transient: |response| !response.is_success() || is_unavailable(response),
     };
+
     let call = OutboundRequest::post(
         url,
         &trust,
@@ -199,6 +202,7 @@ async fn post_request(
         .with_retry(retry)
         .send()
         .await?;
+
     if !response.is_success() {
         return Err(OutboundError::Broken(format!(
             "the server responds with status {}",
@@ -230,10 +234,10 @@ async fn fetch_cached_response(
         .await
 }
 
-/// Whether the first certificate of `chain`, which goes up to an authority, is good.
+/// Whether the status of the first certificate of `chain` is good (`true`) or revoked (`false`). The second certificate must be its issuer.
 ///
 /// # Errors
-/// Nobody says so, nor the opposite.
+/// The status could not be determined.
 pub(super) async fn is_good(
     chain: &[Vec<u8>],
     options: &OcspCheckOptions<'_>,
@@ -245,10 +249,12 @@ pub(super) async fn is_good(
     let parse =
         |der| x509_parser::parse_x509_certificate(der).map_err(|_| OcspError::UnknownStatus);
     let (cert_id, certificate_urls) = {
-        let ((_, leaf), (_, issuer)) = (parse(leaf)?, parse(issuer)?);
+        let (_, leaf) = parse(leaf)?;
+        let (_, issuer) = parse(issuer)?;
         (certificate_id(&leaf, &issuer), responder_urls(&leaf))
     };
     let issuer = CertificateDer::from(issuer.as_slice());
+
     let servers = if options.server_overrides.is_empty() {
         &certificate_urls
     } else {
@@ -257,7 +263,10 @@ pub(super) async fn is_good(
     if servers.is_empty() {
         return Err(OcspError::NoServer);
     }
-    let (mut good_count, mut is_invalid, mut inconclusive) = (0, false, OcspError::UnknownStatus);
+
+    let mut good_count = 0;
+    let mut is_invalid = false;
+    let mut inconclusive = OcspError::UnknownStatus;
     for url in servers {
         match query_status(url, &cert_id, &issuer, options, now).await {
             Ok(Some(ParsedOcspCertStatus::Revoked)) => return Ok(false),
@@ -271,6 +280,7 @@ pub(super) async fn is_good(
             }
         }
     }
+
     if is_invalid {
         Err(OcspError::InvalidResponse)
     } else if good_count == servers.len() || options.fail_open {
@@ -280,7 +290,7 @@ pub(super) async fn is_good(
     }
 }
 
-/// What one server says. `None`: its response is invalid.
+/// Returns the status that one server reports, or `None` if its response is invalid.
 async fn query_status(
     url: &str,
     cert_id: &[u8],
@@ -301,6 +311,7 @@ async fn query_status(
             || now.saturating_sub(this_update) <= options.max_age_seconds;
         (is_recent || status == ParsedOcspCertStatus::Revoked).then_some(status)
     };
+
     let cached = check(
         &fetch_cached_response(url, cert_id, options.max_retries, RESPONSE_CACHE_AGES).await?,
     );
@@ -310,6 +321,7 @@ async fn query_status(
     ) {
         return Ok(cached);
     }
+
     // A cached response may have become too old since it was fetched, and a responder may know the certificate by now.
     Ok(check(
         &fetch_cached_response(url, cert_id, options.max_retries, REQUERY_CACHE_AGES).await?,

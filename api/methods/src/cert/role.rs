@@ -1,4 +1,4 @@
-//! Roles: which certificates they trust, and what those get.
+//! Certificate roles: which certificates they trust, and the settings of their tokens.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -100,7 +100,7 @@ impl StoredRecord for CertRoleRecord {
 }
 
 impl CertRole {
-    /// The certificates from the client's up to one that the role trusts; `None`: it trusts none of them.
+    /// Returns the chain from the client's certificate up to one that the role trusts, or `None` if there is none. For OCSP, the issuer of a directly trusted certificate is appended if it can be found.
     pub(super) fn verify_chain(&self, presented: &[Vec<u8>], now: u64) -> Option<Vec<Vec<u8>>> {
         let trusted = chain::parse_pem_certificates(&self.certificate);
         let mut chain = chain::verify_chain(presented, &trusted, now)?;
@@ -118,7 +118,7 @@ impl CertRole {
         Some(chain)
     }
 
-    /// Whether the role is for this client.
+    /// Whether the certificate meets the role's constraints on names and extensions.
     pub(super) fn matches_constraints(&self, client: &CertificateAttributes) -> bool {
         let common_names = std::slice::from_ref(&client.common_name);
         let all_names = [common_names, &client.dns_sans, &client.email_sans].concat();
@@ -144,7 +144,7 @@ impl CertRole {
             && self.required_extensions.iter().all(has_extension)
     }
 
-    /// Whether the certificate was not revoked, as far as the role wants to know.
+    /// Whether the certificate passes the OCSP check. Always true if the role does not enable OCSP.
     pub(super) async fn passes_ocsp(
         &self,
         chain: &[Vec<u8>],
@@ -164,7 +164,7 @@ impl CertRole {
         ocsp::is_good(chain, &options, now).await
     }
 
-    /// Which of several roles a login without a name tries first, for a client with the certificate `own`.
+    /// The rank of this role when a client with the certificate `leaf` logs in without naming a role.
     fn precedence(&self, leaf: &[u8]) -> CertRolePrecedence {
         let certificates = chain::parse_pem_certificates(&self.certificate);
         let position = certificates
@@ -181,7 +181,7 @@ impl CertRole {
         }
     }
 
-    /// Whether OCSP is enabled for a single client whose issuer the role does not have.
+    /// Whether OCSP is enabled and the role trusts an individual certificate whose issuer it does not have.
     fn lacks_ocsp_issuer(&self) -> bool {
         let trusted = chain::parse_pem_certificates(&self.certificate);
         let configured = [
@@ -210,6 +210,7 @@ impl CertRole {
         ] {
             Feature::RoleConstraints.require_for(field, is_set, feature_level)?;
         }
+
         let certificates = chain::parse_pem_certificates(&self.certificate);
         let Some(first) = certificates.first() else {
             return Err(Failure::bad_request("failed to parse certificate"));
@@ -230,7 +231,7 @@ impl CertRole {
     }
 }
 
-/// Where a role has the client's own certificate, in the order in which Vault tries roles.
+/// How a role lists the client's own certificate, in the order in which Vault tries roles.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum CertRolePrecedence {
     Pinned,
@@ -258,7 +259,7 @@ pub(super) async fn names_by_precedence(cx: Cx<'_>, leaf: &[u8]) -> Result<Vec<S
     Ok(roles.into_iter().map(|(_, name)| name).collect())
 }
 
-/// The role of this name, in whatever case it is written.
+/// Finds a role by name, ignoring case.
 pub(super) async fn find_role(cx: Cx<'_>, name: &str) -> Result<Option<CertRole>, Failure> {
     let role = cx.store.get::<CertRoleRecord>(&name.fold_case()).await?;
     Ok(role.map(|CertRoleRecord(settings)| settings))
@@ -269,7 +270,11 @@ pub(super) async fn read_role(
     NamePath { name }: NamePath,
 ) -> Result<Response, Failure> {
     let role = find_role(cx, &name).await?.ok_or(Failure::NotFound)?;
-    let defaults = json!({"allowed_organizations": [], "ocsp_max_retries": DEFAULT_OCSP_MAX_RETRIES, "ocsp_this_update_max_age": 0});
+    let defaults = json!({
+        "allowed_organizations": [],
+        "ocsp_max_retries": DEFAULT_OCSP_MAX_RETRIES,
+        "ocsp_this_update_max_age": 0,
+    });
     with_defaults(&role, defaults)
 }
 
@@ -285,8 +290,8 @@ pub(super) async fn write_role(
     let name = change.name.fold_case();
     let mut role = change.apply_to(find_role(cx, &name).await?)?;
     role.policies.iter_mut().for_each(normalize_policies);
-    renamed!(change, role: policies token_policies, ttl token_ttl, max_ttl token_max_ttl, period token_period,
-        bound_cidrs token_bound_cidrs);
+    renamed!(change, role: policies token_policies, ttl token_ttl, max_ttl token_max_ttl,
+        period token_period, bound_cidrs token_bound_cidrs);
     role.settle_at(cx.store.feature_level())?;
     if let Some(legacy_cidrs) = &mut role.bound_cidrs {
         legacy_cidrs.clone_from(&role.token_bound_cidrs);
@@ -295,6 +300,7 @@ pub(super) async fn write_role(
     if role.display_name.is_empty() {
         role.display_name.clone_from(&name);
     }
+
     let mount = cx.request.mount;
     let mut response = Response::default();
     role.ocsp_max_retries
@@ -307,9 +313,11 @@ pub(super) async fn write_role(
         role.ocsp_max_retries = None;
         response = response.with_warning(format!("ignored {reason}"));
     }
+
     if role.lacks_ocsp_issuer() {
         response = response.with_warning(
-            "OCSP needs the CA that issued the client's certificate: add it to certificate or ocsp_ca_certificates. Without it, logins fail unless the client presents it",
+            "OCSP needs the CA that issued the client's certificate: add it to certificate or \
+             ocsp_ca_certificates. Without it, logins fail unless the client presents it",
         );
     }
     for (field, seconds, limit_name, limit) in [
@@ -338,6 +346,7 @@ pub(super) async fn write_role(
             ));
         }
     }
+
     cx.store.put(&name, &CertRoleRecord(role))?;
     Ok(response)
 }

@@ -1,6 +1,6 @@
 //! Calls a JSON API of Google or Azure with the mount's credentials.
 //!
-//! Invariant: an outage, and a rejection of the mount's credentials, is a 5xx. Only "no such resource" can fail a client's login.
+//! Invariant: an outage or a rejection of the mount's credentials is a 5xx error. Only "no such resource" can reject a client's login.
 
 use std::sync::Arc;
 
@@ -16,10 +16,9 @@ use strongroom_kit::{
 };
 use url::Url;
 
-/// Bytes.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
-/// Credentials, and what their tokens are for.
+/// Provides access tokens for one API.
 pub(crate) trait TokenSource: Sync {
     fn access_token(
         &self,
@@ -27,14 +26,14 @@ pub(crate) trait TokenSource: Sync {
 }
 
 pub(crate) struct CloudJsonApi<'a, S> {
-    /// For errors.
+    /// The API's name in errors and logs.
     pub(crate) name: &'static str,
     pub(crate) base_url: &'a str,
     pub(crate) token_source: &'a S,
     pub(crate) retry: Retry,
 }
 
-/// Logs why there is no token. The client is not told, because the cause can name files of the server.
+/// Logs why no access token could be obtained, and returns an error without the cause, which can name the server's files.
 pub(crate) fn credentials_failure(api: &str, error: &CredentialsError) -> Failure {
     tracing::warn!(api, %error, "failed to get an access token");
     let reason = format!("failed to get an access token for {api}; see the server's log");
@@ -54,7 +53,7 @@ pub(crate) fn may_receive_server_token(url: &str, domain: &str) -> bool {
 }
 
 impl<S: TokenSource> CloudJsonApi<'_, S> {
-    /// Each of `path` stays one segment. Empty query parameters are omitted.
+    /// Builds a URL in which each element of `path` stays one segment. Empty query parameters are omitted.
     pub(crate) fn url(&self, path: &[&str], query: &[(&str, &str)]) -> Result<Url, Failure> {
         // The URL parser drops tabs and line breaks, so that `.\t.` would become `..`. Some servers read a backslash as a slash.
         let is_unsafe = |c: char| c.is_control() || c == '\\';
@@ -64,6 +63,7 @@ impl<S: TokenSource> CloudJsonApi<'_, S> {
                 "a resource name is empty or not valid",
             ));
         }
+
         let invalid =
             || Failure::Refused(format!("the configured URL of {} is not valid", self.name));
         let mut url = Url::parse(self.base_url).map_err(|_| invalid())?;
@@ -77,7 +77,7 @@ impl<S: TokenSource> CloudJsonApi<'_, S> {
         Ok(url)
     }
 
-    /// GET, or POST with a `body`. After a 401 it is repeated once with a new token.
+    /// Sends a GET, or a POST if there is a `body`. After a 401, retries once with a new token.
     pub(crate) async fn send(
         &self,
         url: &Url,
@@ -134,7 +134,8 @@ impl<S: TokenSource> CloudJsonApi<'_, S> {
         } else if response.is_transient() {
             Err(self.unavailable(&error))
         } else {
-            let (api, path) = (self.name, url.path());
+            let api = self.name;
+            let path = url.path();
             tracing::warn!(api, path, error, "a cloud API rejected a request");
             Err(Failure::Refused(format!(
                 "{api} rejected the server's request: {error}"

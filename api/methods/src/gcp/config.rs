@@ -1,4 +1,4 @@
-//! The mount's credentials, Google's endpoints, and what entities are recognised by.
+//! The mount's configuration: credentials, Google's endpoints, and the source of entity aliases.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -98,7 +98,7 @@ impl StoredRecord for GcpConfig {
     const FOLDER: &str = "config";
 }
 
-/// `credentials`, apart from the settings so that it can be seal-wrapped.
+/// The `credentials` key file, stored separately from the configuration so that it can be seal-wrapped.
 #[derive(Serialize, Deserialize)]
 pub(super) struct GcpCredentialsRecord {
     pub(super) json: Secret,
@@ -110,7 +110,7 @@ impl StoredRecord for GcpCredentialsRecord {
 }
 
 impl GcpConfig {
-    /// From `custom_endpoint`, without a slash at the end.
+    /// The URL for `key` in `custom_endpoint`, without a trailing slash.
     pub(super) fn endpoint_override(&self, key: &str) -> Option<&str> {
         let url = self.custom_endpoint.get(key)?.trim_end_matches('/');
         (!url.is_empty()).then_some(url)
@@ -121,7 +121,7 @@ impl GcpConfig {
             .unwrap_or("https://www.googleapis.com")
     }
 
-    /// Stores `json` and takes its identifying fields. An empty one removes them.
+    /// Stores the key file `json` and copies its identifying fields into the configuration. An empty `json` removes both.
     fn set_credentials(
         &mut self,
         cx: Cx<'_>,
@@ -134,6 +134,7 @@ impl GcpConfig {
         let key_file = key_file.map(RequestFields::from);
         let key_file = key_file
             .map_err(|_| Failure::bad_request("failed to read credentials: not a JSON key file"))?;
+
         let string_field = |name| {
             key_file
                 .get(name)
@@ -149,6 +150,7 @@ impl GcpConfig {
             cx.store.remove::<GcpCredentialsRecord>("");
             return Ok(());
         }
+
         // Not an error: most roles need no credentials, and version 0.1.0 accepted any JSON object.
         if let Err(error) = GoogleCredentials::from_json(json.reveal()) {
             response
@@ -164,7 +166,7 @@ impl GcpConfig {
 pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let config: GcpConfig = cx.store.get("").await?.unwrap_or_default();
     let mut data = fields::to_object(&config)?;
-    // As in Vault. Terraform would take an empty one for a block.
+    // Omitted if empty, as in Vault: Terraform would treat an empty map as a block.
     if config.custom_endpoint.values().all(String::is_empty) {
         data.remove("custom_endpoint");
     }

@@ -1,4 +1,4 @@
-//! Logins: who has signed a token, and what it therefore proves.
+//! Google Cloud login: verifies a JWT signed by Google or by a service account. The signer determines what the JWT proves.
 
 use serde_json::Value;
 use strongroom_kit::{
@@ -24,7 +24,7 @@ use crate::{
 };
 
 const GOOGLE_ISSUERS: [&str; 2] = ["https://accounts.google.com", "accounts.google.com"];
-/// Seconds that a client's clock may be ahead.
+/// How far a client's clock may be ahead.
 const CLOCK_SKEW_SECONDS: u64 = 60;
 
 impl GcpWorkload {
@@ -52,6 +52,7 @@ pub(super) async fn login(
     let token = UnverifiedJwt::parse(jwt.reveal())
         .map_err(|error| Failure::BadRequest(error.to_string()))?;
     let unverified_claims = token.unverified_claims().unwrap_or_default();
+
     // Vault's CLI sends neither `nbf` nor `iat`. Such a token is valid until `exp`, which `max_jwt_exp` limits.
     let expected = ExpectedClaims {
         leeways: JwtLeeways {
@@ -62,6 +63,7 @@ pub(super) async fn login(
     };
     validity::validate_claims(&unverified_claims, expected, cx.now())
         .map_err(Failure::bad_request)?;
+
     let audience_suffix = format!("/vault/{name}");
     let is_for_role = |audience: &&str| format!("/{audience}").ends_with(&audience_suffix);
     require(
@@ -70,6 +72,7 @@ pub(super) async fn login(
             .any(is_for_role),
         "the audience (aud) must end in vault/ and the name of the role",
     )?;
+
     let mut workload = if GOOGLE_ISSUERS.contains(&string_claim(&unverified_claims, "/iss")) {
         verify_google_signed(&config, &token).await?
     } else {
@@ -97,6 +100,7 @@ pub(super) async fn login(
         &mut workload,
     )))
     .await?;
+
     let grant = cloud::authorize_login(cx, &name, &role, &workload)?;
     let (alias, metadata_fields, display_name) = if role.is_gce() {
         (
@@ -116,6 +120,7 @@ pub(super) async fn login(
         !alias.is_empty(),
         "iam_alias=unique_id requires an identity token signed by Google",
     )?;
+
     let metadata = cloud::select_metadata(workload.metadata(&name, &role), metadata_fields);
     Ok(LoginGrant {
         display_name: display_name.clone(),
@@ -129,7 +134,7 @@ pub(super) async fn login(
     })
 }
 
-/// Adds to `who` what the role needs from Google's APIs, and returns the group aliases.
+/// Adds to `workload` what the role needs from Google's APIs, and returns the group aliases.
 async fn look_up_workload(
     cx: Cx<'_>,
     config: &GcpConfig,
@@ -152,7 +157,7 @@ async fn look_up_workload(
     google.group_aliases(role, workload).await
 }
 
-/// The address of a service account; it can stand in a URL's path.
+/// Whether `email` is the address of a service account. Such an address is safe in a URL's path.
 fn is_service_account_email(email: &str) -> bool {
     let (name, domain) = email.split_once('@').unwrap_or_default();
     email.len() <= 254
@@ -171,15 +176,15 @@ async fn verify_google_signed(
         token,
     )
     .await?;
-    let (email, id) = (
-        string_claim(&claims, "/email"),
-        string_claim(&claims, "/sub"),
-    );
+
+    let email = string_claim(&claims, "/email");
+    let id = string_claim(&claims, "/sub");
     let is_verified = claims.get("email_verified") == Some(&Value::Bool(true));
     require(
         is_verified && is_service_account_email(email) && !id.is_empty(),
         "the token has no verified service account; request it with format=full",
     )?;
+
     let instance_claim =
         |name: &str| match claims.pointer(&format!("/google/compute_engine/{name}")) {
             Some(Value::String(text)) => text.clone(),
@@ -213,7 +218,7 @@ async fn verify_account_signed(
         email: email.fold_case(),
         ..GcpWorkload::default()
     };
-    // Before Google is asked on behalf of an unauthenticated client.
+    // Check the bounds before querying Google on behalf of an unauthenticated client.
     role.check_token_bounds(&workload)?;
     let keys = fetch_account_keys(config, &workload.email).await?;
     require(
@@ -223,7 +228,7 @@ async fn verify_account_signed(
     Ok(workload)
 }
 
-/// Not cached: a deleted key stops working at once, and names that clients invent evict nothing.
+/// Fetches a service account's public keys. They are not cached, so that a deleted key stops working at once and names that clients invent evict nothing.
 async fn fetch_account_keys(
     config: &GcpConfig,
     email: &str,
@@ -245,6 +250,7 @@ async fn fetch_account_keys(
         },
         Err(error) => error.to_string(),
     };
+
     tracing::warn!(%error, "fetching the keys of a service account failed");
     Err(Failure::Away(
         crate::jose::keys::JwtSignatureError::Unavailable.to_string(),

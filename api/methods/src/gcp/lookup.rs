@@ -1,4 +1,4 @@
-//! Looks up what a token does not say: the labels and group of an instance, and the folders and organization of a project.
+//! Looks up what a token does not contain: the labels and group of an instance, and the folders and organization of a project.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// Of the members of one instance group, with up to 500 each.
+/// Maximum number of pages, of up to 500 members each, that are read for one instance group.
 const MAX_PAGES: usize = 20;
 
 #[derive(Deserialize)]
@@ -68,7 +68,7 @@ struct GcpResourceId {
     id: String,
 }
 
-/// Google's APIs, with the mount's key or else the server's credentials.
+/// A client for Google's APIs that uses the mount's key, or else the server's credentials.
 pub(super) struct GcpApiClient<'a> {
     config: &'a GcpConfig,
     credentials: GoogleCredentials,
@@ -90,15 +90,17 @@ impl<'a> GcpApiClient<'a> {
         let key = cx.store.get::<GcpCredentialsRecord>("").await?;
         let credentials = match &key {
             Some(key) => GoogleCredentials::from_json(key.json.reveal()),
-            // The server's identity is not the one that the operator has chosen.
+            // The operator chose another identity, so do not fall back to the server's.
             None if !config.client_email.is_empty() => {
                 return refused(
-                    "the private key of the mount's credentials is not stored; write credentials again",
+                    "the private key of the mount's credentials is not stored; write credentials \
+                     again",
                 );
             }
             None if !cx.request.mounts.may_use_host() => {
                 return refused(
-                    "the mount has no credentials, and only the root namespace may use the server's",
+                    "the mount has no credentials, and only the root namespace may use the \
+                     server's",
                 );
             }
             None => GoogleCredentials::from_host(&cloud::environment).await,
@@ -121,7 +123,8 @@ impl<'a> GcpApiClient<'a> {
         let base = self.config.endpoint_override(key).unwrap_or(default);
         if self.uses_server_credentials && !may_receive_server_token(base, DOMAIN) {
             return Err(Failure::Refused(format!(
-                "custom_endpoint {key} is not an HTTPS URL within {DOMAIN}, so the mount needs its own credentials"
+                "custom_endpoint {key} is not an HTTPS URL within {DOMAIN}, so the mount needs its \
+                 own credentials"
             )));
         }
         Ok(CloudJsonApi {
@@ -132,7 +135,7 @@ impl<'a> GcpApiClient<'a> {
         })
     }
 
-    /// Adds to `who` the bound labels that its instance has, and a bound group that contains it.
+    /// Adds to `workload` the instance's labels whose keys the role binds, and a bound group that contains the instance.
     pub(super) async fn describe_instance(
         &self,
         role: &GcpRole,
@@ -152,6 +155,7 @@ impl<'a> GcpApiClient<'a> {
             base_url: &base,
             ..api
         };
+
         let project = workload.instance_project.as_str();
         let path = [
             "projects",
@@ -171,10 +175,12 @@ impl<'a> GcpApiClient<'a> {
             matches!(&*instance.status, "PROVISIONING" | "STAGING" | "RUNNING"),
             "the instance is not running",
         )?;
+
         instance
             .labels
             .retain(|key, _| role.labels().any(|(bound, _)| bound == key));
         workload.labels = instance.labels;
+
         let mut locations = vec![("zones", workload.zone.as_str())];
         // As in Vault, a role with zones means zonal groups.
         if role.bound_zones.is_empty() {
@@ -200,7 +206,7 @@ impl<'a> GcpApiClient<'a> {
         Ok(())
     }
 
-    /// `project-ID`, `folder-ID` for each folder above it, and `organization-ID`.
+    /// Returns `project-ID`, `folder-ID` for each folder above the project, and `organization-ID`.
     pub(super) async fn group_aliases(
         &self,
         role: &GcpRole,
@@ -244,14 +250,15 @@ async fn is_in_instance_group(
     path: &[&str],
     instance: &str,
 ) -> Result<bool, Failure> {
-    let (filter, mut page_token) = (format!("instance eq {instance}"), String::new());
+    let filter = format!("instance eq {instance}");
+    let mut page_token = String::new();
     for _ in 0..MAX_PAGES {
         let url = api.url(path, &[("filter", &filter), ("pageToken", &page_token)])?;
         let page: GceInstanceGroupPage = api
             .fetch_json(&url, Some(&json!({})))
             .await?
             .unwrap_or_default();
-        // The filter is a regular expression, so it does not decide.
+        // The filter is a regular expression and can match other instances, so compare exactly.
         let is_member = page.items.iter().any(|member| member.instance == instance);
         if is_member || page.next_page_token.is_empty() {
             return Ok(is_member);

@@ -1,4 +1,4 @@
-//! Roles: which service accounts and instances they are for, and what those get.
+//! Google Cloud roles: which service accounts and instances can log in, and the settings of their tokens.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -89,7 +89,7 @@ fn split_label(label: &str) -> (&str, &str) {
 }
 
 impl GcpRole {
-    /// The project that counts for this role. The addresses of default service accounts do not say theirs.
+    /// The project to compare with `bound_projects`. Empty for a default service account, whose address does not name its project.
     pub(super) fn project_of<'w>(&self, workload: &'w GcpWorkload) -> &'w str {
         if self.is_gce() {
             return &workload.instance_project;
@@ -116,37 +116,41 @@ impl GcpRole {
             .map(|label| split_label(label))
     }
 
-    /// Whether it has a bound that only the Compute Engine API can confirm.
+    /// Whether the role has a bound that only the Compute Engine API can confirm.
     pub(super) fn needs_instance_lookup(&self) -> bool {
         self.bound_labels.is_some() || !self.bound_instance_groups.is_empty()
     }
 
-    /// The result of a lookup is stored with the token, which version 0.1.0 could not read.
+    /// Instance lookups need feature level 2: their result is stored with the token, and version 0.1.0 could not read it.
     pub(super) fn check_feature_level(&self, cx: Cx<'_>) -> Result<(), &'static str> {
         if self.needs_instance_lookup() && !cloud::has_feature_level_2(cx) {
             return Err(
-                "bound_labels and bound_instance_groups need feature level 2, so until then this role rejects every login",
+                "bound_labels and bound_instance_groups need feature level 2, so until then this \
+                 role rejects every login",
             );
         }
         Ok(())
     }
 
-    /// Why it admits nobody, if so.
+    /// Why the role rejects every login, if it does.
     fn blocking_reason(&self) -> Option<&'static str> {
         if self.needs_instance_lookup() && !self.is_gce() {
             Some(
-                "bound_labels and bound_instance_groups apply only to roles of type gce, so this role rejects every login",
+                "bound_labels and bound_instance_groups apply only to roles of type gce, so this \
+                 role rejects every login",
             )
         } else if !self.bound_instance_groups.is_empty()
             && self.bound_zones.is_empty()
             && self.bound_regions.is_empty()
         {
             Some(
-                "bound_instance_groups requires bound_zones or bound_regions, so this role rejects every login",
+                "bound_instance_groups requires bound_zones or bound_regions, so this role rejects \
+                 every login",
             )
         } else if self.allows_any_account() && self.bound_projects.is_empty() {
             Some(
-                "this role rejects every login until bound_projects or specific bound_service_accounts are set",
+                "this role rejects every login until bound_projects or specific \
+                 bound_service_accounts are set",
             )
         } else {
             None
@@ -160,6 +164,7 @@ impl GcpRole {
             self.add_group_aliases,
             cx.store.feature_level(),
         )?;
+
         self.bound_service_accounts.sort();
         self.bound_service_accounts.dedup();
         self.bound_labels.take_if(|labels| labels.is_empty());
@@ -175,6 +180,7 @@ impl GcpRole {
                 "bound_zones and bound_regions apply only to roles of type gce",
             )?;
         }
+
         cx.store.put(&name.fold_case(), &self)?;
         let warning = self
             .blocking_reason()
@@ -184,7 +190,7 @@ impl GcpRole {
             .fold(Response::default(), Response::with_warning))
     }
 
-    /// Checks the bounds that a token alone can meet.
+    /// Checks the bounds that need only the token and no lookup.
     pub(super) fn check_token_bounds(&self, workload: &GcpWorkload) -> Result<(), Failure> {
         if let Some(reason) = self.blocking_reason() {
             return Err(Failure::bad_request(reason));
@@ -200,6 +206,7 @@ impl GcpRole {
                 "the role does not allow GCE inference",
             )?;
         }
+
         let is_bound_account = |name: &str| satisfies_bound(&self.bound_service_accounts, name);
         require(
             self.allows_any_account()
@@ -266,9 +273,11 @@ pub(super) async fn write_role(
         .as_ref()
         .map(|old| (old.role_id.clone(), old.r#type.clone()));
     let mut role = change.apply_to(old)?;
+
     renamed!(change, role: project_id bound_projects);
     role.project_id = None;
-    cloud::older_names!(cx, change, role: max_ttl token_max_ttl, period token_period, policies token_policies, ttl token_ttl);
+    cloud::older_names!(cx, change, role: max_ttl token_max_ttl, period token_period,
+        policies token_policies, ttl token_ttl);
     for (legacy_values, name, bound) in [
         (
             role.bound_instance_group.take(),
@@ -287,7 +296,7 @@ pub(super) async fn write_role(
             &mut role.bound_service_accounts,
         ),
     ] {
-        // An empty one lifts no bound, and an empty list under the new name does not hide it.
+        // An empty deprecated field removes no bound, and an empty list under the new name does not override a deprecated one.
         if let Some(legacy_values) = legacy_values.filter(|legacy_values| !legacy_values.is_empty())
         {
             if !change.has_field(name) {
@@ -296,6 +305,7 @@ pub(super) async fn write_role(
             bound.extend(legacy_values);
         }
     }
+
     role.role_id = match immutable_fields {
         Some((id, role_type)) if role_type == role.r#type => id,
         Some(_) => return Err(Failure::bad_request("role type cannot be changed")),
@@ -366,7 +376,7 @@ pub(super) async fn edit_labels(
     role.save(cx, &params.name)
 }
 
-/// Creates a role with this ID, which names entity aliases; with a new one if it is empty.
+/// Creates a role with `role_id`, which can be the name of entity aliases. Generates an ID if `role_id` is empty.
 pub async fn import_role(
     cx: Cx<'_>,
     name: &str,

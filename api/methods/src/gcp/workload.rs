@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use strongroom_kit::fields::StringMap;
 
-/// What is proved of who logs in; empty: not known.
+/// The verified identity of a client. Unknown fields are empty.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct GcpWorkload {
     pub(super) email: String,
@@ -14,10 +14,10 @@ pub(crate) struct GcpWorkload {
     pub(super) instance_created: String,
     pub(super) instance_project: String,
     pub(super) project_number: String,
-    /// Those of the instance whose keys the role had at the login.
+    /// The instance's labels whose keys the role bound at login.
     #[serde(default, skip_serializing_if = "StringMap::is_empty")]
     pub(super) labels: StringMap,
-    /// A group of the role that contained the instance at the login.
+    /// One of the role's bound groups that contained the instance at login.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) instance_group: String,
 }

@@ -1,4 +1,4 @@
-//! GitHub's REST API. Pages are asked for by number: the token follows no link that an answer names.
+//! A client for GitHub's REST API. Pages are requested by number, so the token is never sent to a link from a response.
 
 use serde::{Deserialize, de::DeserializeOwned};
 use strongroom_kit::{
@@ -25,7 +25,7 @@ pub(super) struct GitHubTeam {
 }
 
 pub(super) struct GitHubApi<'a> {
-    /// Empty: GitHub's own.
+    /// Empty uses `https://api.github.com`.
     pub(super) base_url: &'a str,
     pub(super) token: Option<&'a str>,
 }
@@ -45,7 +45,8 @@ impl GitHubApi<'_> {
             tracing::warn!(%error, "GitHub is unreachable");
             Failure::Away("GitHub is unreachable".to_owned())
         })?;
-        // An empty answer is an empty list, as it is to Vault.
+
+        // As in Vault, an empty response is an empty list.
         let body = if response.body.is_empty() {
             b"[]"
         } else {
@@ -67,7 +68,7 @@ impl GitHubApi<'_> {
         }
     }
 
-    /// A whole list, or an error: a team that is left out may have a policy that denies.
+    /// Fetches a complete list or fails: an omitted team could have a policy that denies access.
     pub(super) async fn get_all_pages<T: DeserializeOwned>(
         &self,
         path: &str,

@@ -1,10 +1,10 @@
-//! GitHub: members of an organization log in with a personal access token.
+//! The GitHub auth method: members of an organization log in with a personal access token.
 //!
-//! Stored: the [`GitHubConfig`] of the mount, and policies by team and by user.
+//! Storage: the mount's [`GitHubConfig`], and policy mappings by team and by user.
 //!
 //! Invariants
-//! - The organization is known by its id: whoever takes its name after it was renamed gains nothing. Teams of others do not count.
-//! - The access token is not kept. So membership cannot be checked again, and tokens are not renewed.
+//! - The organization is identified by its ID, so taking over its name after a rename gains nothing. Teams of other organizations are ignored.
+//! - The access token is not stored, so membership cannot be checked again and tokens are not renewed.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ use crate::{case_insensitive, check::require, cloud, metadata::string_map};
 
 mod api;
 
-/// Older names that Vault does not have here, and so never returns.
+/// Deprecated field names that Vault does not have here, so they are accepted but never returned.
 const FIELD_ALIASES: &[(&str, &str)] = &[
     ("num_uses", "token_num_uses"),
     ("period", "token_period"),
@@ -89,6 +89,7 @@ async fn write_config(cx: Cx<'_>, change: PartialUpdate<GitHubConfig>) -> Result
     };
     let old_key = organization_key(&old);
     let mut new = apply_change(cx, &change, old)?;
+
     if new.organization_id == 0
         || (old_key != organization_key(&new) && !change.has_field("organization_id"))
     {
@@ -111,6 +112,7 @@ async fn write_config(cx: Cx<'_>, change: PartialUpdate<GitHubConfig>) -> Result
         };
         new.organization_id = result.map_err(lookup_failed)?.id;
     }
+
     cx.store.put("", &new)
 }
 
@@ -159,7 +161,7 @@ impl<const IS_TEAM: bool> StoredRecord for GitHubPolicyMapping<IS_TEAM> {
     const FOLDER: &str = if IS_TEAM { "team" } else { "user" };
 }
 
-/// As in Vault, a name without policies is no 404.
+/// As in Vault, a name without a mapping returns an empty one instead of a 404.
 async fn read_mapping<const IS_TEAM: bool>(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
@@ -216,6 +218,7 @@ async fn login(
     if !addresses::allows(&config.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
+
     let api = GitHubApi {
         base_url: &config.base_url,
         token: Some(token.reveal().trim()),
@@ -232,12 +235,14 @@ async fn login(
         config.organization_id = matching.id;
         cx.store.put("", &config)?;
     }
+
     let organization = organizations
         .iter()
         .find(|candidate| candidate.id == config.organization_id);
     // Status 500, as in Vault.
     let organization = organization
         .ok_or_else(|| Failure::Refused("user is not part of required org".to_owned()))?;
+
     let mut teams = api.get_all_pages::<GitHubTeam>("user/teams").await?;
     teams.retain(|team| team.organization.id == organization.id);
     let mut teams: Vec<_> = teams
@@ -245,6 +250,7 @@ async fn login(
         .flat_map(|team| [team.name, team.slug])
         .collect();
     teams.dedup();
+
     let mut token = config.token_settings();
     token
         .policies
@@ -267,6 +273,7 @@ async fn login(
 
 async fn renew(_: Cx<'_>, (): ()) -> Result<TokenSettings, Failure> {
     Err(Failure::bad_request(
-        "GitHub tokens cannot be renewed, because membership cannot be checked without the access token; log in again",
+        "GitHub tokens cannot be renewed, because membership cannot be checked without the access \
+         token; log in again",
     ))
 }

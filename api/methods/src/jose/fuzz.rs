@@ -20,7 +20,7 @@ use super::{
 use crate::fuzz::AuthFuzzTarget;
 
 const NOW_SECONDS: u64 = 1_800_000_000;
-/// Header and claims.
+/// The header on the first line, and the claims on the second.
 const HEADER_AND_CLAIMS: &str = r#"{"alg":"EdDSA","kid":"ed","typ":"JWT"}
 {"iss":"me","sub":"bob","aud":["a","b"],"iat":1799999990,"nbf":1799999990.5,"exp":1.8e9}"#;
 
@@ -37,17 +37,23 @@ static KEYS: LazyLock<Vec<JwsVerificationKey>> =
     LazyLock::new(|| parse_jwks(key_set().to_string().as_bytes()).unwrap());
 static TOKEN: LazyLock<String> = LazyLock::new(|| sign(HEADER_AND_CLAIMS.as_bytes()));
 
-/// The signer's key, and keys of the other types that nobody can sign with.
+/// The signer's key, and keys of the other types for which there is no private key.
 fn key_set() -> Value {
     let number = |len: usize| BASE64_URL.encode(vec![0xc1; len]);
     json!({ "keys": [
-        { "kty": "OKP", "crv": "Ed25519", "kid": "ed", "use": "sig", "x": BASE64_URL.encode(SIGNER.public_key()) },
-        { "kty": "EC", "crv": "P-256", "alg": "ES256", "key_ops": ["verify"], "x": number(32), "y": number(31) },
+        {
+            "kty": "OKP", "crv": "Ed25519", "kid": "ed", "use": "sig",
+            "x": BASE64_URL.encode(SIGNER.public_key()),
+        },
+        {
+            "kty": "EC", "crv": "P-256", "alg": "ES256", "key_ops": ["verify"],
+            "x": number(32), "y": number(31),
+        },
         { "kty": "RSA", "n": number(256), "e": "AQAB" },
     ] })
 }
 
-/// The first line is the header, the rest the claims.
+/// Signs a token whose header is the first line of `content`, and whose claims are the rest.
 fn sign(content: &[u8]) -> String {
     let parts = content.splitn(2, |byte| *byte == b'\n');
     let parts: Vec<_> = parts.map(|part| BASE64_URL.encode(part)).collect();
@@ -60,7 +66,7 @@ fn verify(token: &str, keys: &[JwsVerificationKey]) -> Option<Value> {
     UnverifiedJwt::parse(token).ok()?.verify(keys)
 }
 
-/// No token verifies but the one that was signed.
+/// Checks that only the token that was signed verifies.
 fn fuzz_forged_token(input: &[u8]) -> bool {
     let is_verified = str::from_utf8(input).is_ok_and(|text| verify(text, &KEYS).is_some());
     let is_original =
@@ -69,7 +75,7 @@ fn fuzz_forged_token(input: &[u8]) -> bool {
     is_verified
 }
 
-/// Any header and claims with a valid signature. An accepted token has the expected issuer and has not expired.
+/// Signs an arbitrary header and claims, and checks that an accepted token has the expected issuer and has not expired.
 fn fuzz_signed_token(input: &[u8]) -> bool {
     let Some(claims) = verify(&sign(input), &KEYS) else {
         return false;
@@ -124,7 +130,7 @@ fn public_key_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// The input is DER, under each PEM label.
+/// Parses the input as DER under each PEM label.
 fn fuzz_public_key(input: &[u8]) -> bool {
     let text = BASE64_STANDARD.encode(input);
     let pem = |label| format!("-----BEGIN {label}-----\n{text}\n-----END {label}-----\n");

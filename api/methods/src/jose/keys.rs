@@ -1,7 +1,6 @@
 //! Fetches identity providers' public keys and discovery documents, and caches them on this node.
 //!
-//! Keys are fetched anew after [`DEFAULT_CACHE_AGES`]'s time, and when a token shows that there are new ones; unauthenticated clients can cause
-//! that once in [`REFETCH_CACHE_AGES`]'s time for each set. A provider that is away keeps its keys for a day.
+//! Keys are fetched again when they are no longer fresh ([`DEFAULT_CACHE_AGES`]), and when no cached key verifies a token. Unauthenticated clients can cause the latter once per [`REFETCH_CACHE_AGES`] for each key set. While a provider is unavailable, its cached keys stay usable for a day.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -29,7 +28,7 @@ const BYPASS_CACHE: CacheMaxAges = CacheMaxAges {
     fresh: Duration::ZERO,
     usable: Duration::ZERO,
 };
-/// Sets and providers that are remembered: operators configure them.
+/// Capacity of each cache. Only operators configure the URLs that fill them.
 const CACHE_CAPACITY: usize = 1_000;
 
 static JWKS_CACHE: LazyLock<FetchCache<Vec<JwsVerificationKey>, OutboundError>> =
@@ -39,15 +38,15 @@ static DISCOVERY_CACHE: LazyLock<FetchCache<OidcProviderMetadata, OutboundError>
 
 /// Where keys come from.
 pub(crate) enum JwtKeySource<'s> {
-    /// In PEM.
+    /// Configured keys in PEM format.
     StaticPem(&'s [String]),
-    /// At these URLs.
+    /// The JWK sets at these URLs.
     JwksUrls(Vec<(&'s str, ServerTrust)>),
-    /// Where the identity provider at this URL says.
+    /// The JWK set named by the discovery document of the identity provider at this URL.
     OidcDiscovery(&'s str, ServerTrust),
 }
 
-/// What an identity provider says of itself: OpenID Connect Discovery 1.0, section 3.
+/// An identity provider's discovery document (OpenID Connect Discovery 1.0, section 3).
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct OidcProviderMetadata {
@@ -60,7 +59,7 @@ pub(crate) struct OidcProviderMetadata {
     jwks_uri: String,
 }
 
-/// Names what was fetched: whoever trusts others gets another answer.
+/// Includes the TLS trust settings, so that a response is never shared between mounts that trust different servers.
 fn cache_key(url: &str, trust: &ServerTrust) -> String {
     let extensions = trust.ignored_extensions.join(" ");
     [
@@ -72,7 +71,7 @@ fn cache_key(url: &str, trust: &ServerTrust) -> String {
     .join("\n")
 }
 
-/// What is at `url` now; nothing is remembered.
+/// Fetches `url` without caching the response.
 pub(crate) async fn fetch_uncached(
     url: &str,
     trust: &ServerTrust,
@@ -89,7 +88,10 @@ pub(crate) async fn fetch_uncached(
         ))),
     });
     if let Err(error) = &response {
-        tracing::warn!(%error, "failed to fetch the keys or discovery document of an identity provider");
+        tracing::warn!(
+            %error,
+            "failed to fetch the keys or discovery document of an identity provider"
+        );
     }
     response
 }
@@ -109,7 +111,7 @@ async fn cached_jwks(
         .await
 }
 
-/// What the identity provider at `url` says of itself.
+/// Returns the discovery document of the identity provider at `url`, which is cached.
 pub(crate) async fn discover_provider(
     url: &str,
     trust: &ServerTrust,
@@ -136,7 +138,7 @@ pub(crate) async fn discover_provider(
         .await
 }
 
-/// Why keys cannot be had now, if so. `anew`: an operator asks, who may have changed something there a moment ago.
+/// Returns why the keys cannot be fetched now, or `None` if they can. `bypass_cache` is for an operator's request, since the operator may just have changed the provider.
 pub(crate) async fn probe_source(
     source: &JwtKeySource<'_>,
     bypass_cache: bool,
@@ -146,6 +148,7 @@ pub(crate) async fn probe_source(
     } else {
         REFETCH_CACHE_AGES
     };
+
     let sets = match source {
         JwtKeySource::StaticPem(_) => return None,
         JwtKeySource::JwksUrls(sets) => sets.clone(),
@@ -166,7 +169,7 @@ pub(crate) async fn probe_source(
     None
 }
 
-/// Fetches the keys at `url`, also if that has just failed.
+/// Fetches the keys at `url`, even if the last attempt has just failed.
 async fn probe_jwks(
     url: &str,
     trust: &ServerTrust,
@@ -179,7 +182,7 @@ async fn probe_jwks(
 /// Why a signature was not verified. The messages are Vault's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum JwtSignatureError {
-    /// The client's fault.
+    /// No key verifies the signature. This is a client error.
     #[error("no known key successfully validated the token signature")]
     UnknownKey,
     /// An outage, which has been logged.
@@ -187,7 +190,7 @@ pub(crate) enum JwtSignatureError {
     Unavailable,
 }
 
-/// The claims of `token`, if a key of `source` has signed it.
+/// Returns the claims of `token` if a key of `source` signed it.
 pub(crate) async fn verify_signature(
     source: &JwtKeySource<'_>,
     token: &UnverifiedJwt<'_>,
@@ -212,6 +215,7 @@ async fn verify_with_jwks(
     token: &UnverifiedJwt<'_>,
 ) -> Result<Option<Value>, OutboundError> {
     let mut last_error = None;
+    // The second pass refetches the key sets, in case the provider has a new key.
     for ages in [DEFAULT_CACHE_AGES, REFETCH_CACHE_AGES] {
         for (url, trust) in sets {
             match cached_jwks(url, trust, ages).await {

@@ -1,9 +1,9 @@
-//! Tokens signed by another issuer: JWS in the compact form (RFC 7515), keys as JWK (RFC 7517) or PEM, algorithms of RFC 7518 and 8037.
+//! Verifies tokens signed by another issuer: compact JWS (RFC 7515), keys as JWK (RFC 7517) or PEM, and the algorithms of RFC 7518 and 8037.
 //!
 //! Invariants
-//! - Only asymmetric signatures are known. `none` and HMAC do not parse, so a public key is never taken for a secret.
-//! - A key verifies with algorithms of its own kind only, and with a single one if it says which.
-//! - What a token says counts only after one of the given keys has verified it, but for [`UnverifiedJwt::unverified_claims`], which says so.
+//! - Only asymmetric algorithms are supported. `none` and HMAC do not parse, so a public key is never used as a secret.
+//! - A key verifies only with algorithms of its own type, and only with its `alg` if it has one.
+//! - A token's claims are returned only after one of the given keys has verified it, except by [`UnverifiedJwt::unverified_claims`].
 
 use std::{borrow::Cow, collections::BTreeSet, fmt};
 
@@ -20,7 +20,7 @@ use strongroom_kit::{encoding, pem};
 use x509_parser::{
     oid_registry::{OID_EC_P256, OID_NIST_EC_P384, OID_NIST_EC_P521, OID_SIG_ED25519},
     prelude::FromDer as _,
-    public_key::PublicKey as Parsed,
+    public_key::PublicKey,
     x509::SubjectPublicKeyInfo,
 };
 
@@ -33,10 +33,10 @@ pub(crate) mod signer;
 mod tests;
 pub(crate) mod validity;
 
-/// Keys that a set may hold: a token without the name of its key is checked with all.
+/// Maximum number of keys that are read from a JWK set, because a token without a key ID is checked against all of them.
 const MAX_KEYS: usize = 200;
 
-/// What a token can be signed with.
+/// The supported signature algorithms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub(crate) enum JwsAlgorithm {
@@ -54,7 +54,7 @@ pub(crate) enum JwsAlgorithm {
 }
 
 impl JwsAlgorithm {
-    /// By its name in tokens.
+    /// Parses the value of an `alg` member.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         serde_json::from_value(name.into()).ok()
     }
@@ -72,7 +72,7 @@ impl JwsAlgorithm {
     }
 }
 
-/// A curve, which belongs to one algorithm.
+/// An ECDSA curve. Each is used with exactly one algorithm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum JwsCurve {
     P256,
@@ -89,7 +89,7 @@ impl JwsCurve {
         }
     }
 
-    /// Bytes of a coordinate.
+    /// The length of a coordinate in bytes.
     fn coordinate_len(self) -> usize {
         match self {
             Self::P256 => 32,
@@ -108,7 +108,7 @@ enum JwsKeyMaterial {
     Ed25519(Vec<u8>),
 }
 
-/// A public key that tokens are checked with.
+/// A public key that verifies tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct JwsVerificationKey {
     id: Option<String>,
@@ -116,7 +116,7 @@ pub(crate) struct JwsVerificationKey {
     material: JwsKeyMaterial,
 }
 
-/// What a key looks like in a set. Other fields say nothing that is needed here.
+/// The members of a JWK that verification needs.
 #[derive(Deserialize)]
 struct RawJwk {
     kty: String,
@@ -132,7 +132,7 @@ struct RawJwk {
 }
 
 impl RawJwk {
-    /// `None`: it is no key that a token's signature can be checked with.
+    /// Returns `None` if the JWK is not a supported signature verification key.
     fn into_key(self) -> Option<JwsVerificationKey> {
         let is_for_verification = self.r#use.is_none_or(|usage| usage == "sig")
             && self
@@ -141,6 +141,7 @@ impl RawJwk {
         if !is_for_verification {
             return None;
         }
+
         let required_algorithm = match self.alg {
             Some(name) => Some(JwsAlgorithm::from_name(&name)?),
             None => None,
@@ -158,6 +159,7 @@ impl RawJwk {
                     "P-521" => JwsCurve::P521,
                     _ => return None,
                 };
+                // An uncompressed point: the byte 4, then both coordinates padded to full length.
                 let mut point = vec![4];
                 for coordinate in [decode(self.x)?, decode(self.y)?] {
                     let coordinate = strip_leading_zeros(&coordinate);
@@ -170,6 +172,7 @@ impl RawJwk {
             ("OKP", Some("Ed25519")) => JwsKeyMaterial::Ed25519(decode(self.x)?),
             _ => return None,
         };
+
         Some(JwsVerificationKey {
             id: self.kid,
             required_algorithm,
@@ -178,13 +181,13 @@ impl RawJwk {
     }
 }
 
-/// Without zeros in front, which some write and aws-lc does not take.
+/// Removes leading zeros, which some providers write and aws-lc rejects.
 fn strip_leading_zeros(number: &[u8]) -> Vec<u8> {
     let zeros = number.iter().take_while(|byte| **byte == 0).count();
     number.get(zeros..).unwrap_or_default().to_vec()
 }
 
-/// The keys of a set that can be used here; others, for encryption say, are passed over. `None`: it is no set.
+/// Returns the usable keys of a JWK set, and ignores others such as encryption keys. `None` if `json` is not a JWK set.
 pub(crate) fn parse_jwks(json: &[u8]) -> Option<Vec<JwsVerificationKey>> {
     #[derive(Deserialize)]
     struct RawJwkSet {
@@ -196,7 +199,7 @@ pub(crate) fn parse_jwks(json: &[u8]) -> Option<Vec<JwsVerificationKey>> {
     Some(keys.collect())
 }
 
-/// A key in PEM: `PUBLIC KEY`, `RSA PUBLIC KEY`, or a certificate's.
+/// Parses a PEM key: `PUBLIC KEY`, `RSA PUBLIC KEY`, or the key of a `CERTIFICATE`.
 pub(crate) fn parse_pem_key(text: &str) -> Option<JwsVerificationKey> {
     let block = pem::blocks(text).ok()?.into_iter().next()?;
     let der = block.der.as_slice();
@@ -231,11 +234,11 @@ fn material_from_spki(spki: &SubjectPublicKeyInfo<'_>) -> Option<JwsKeyMaterial>
         ));
     }
     match spki.parsed().ok()? {
-        Parsed::RSA(key) => Some(JwsKeyMaterial::Rsa(
+        PublicKey::RSA(key) => Some(JwsKeyMaterial::Rsa(
             strip_leading_zeros(key.modulus),
             strip_leading_zeros(key.exponent),
         )),
-        Parsed::EC(point) => {
+        PublicKey::EC(point) => {
             let curve = spki.algorithm.parameters.as_ref()?.as_oid().ok()?;
             let curves = [
                 (OID_EC_P256, JwsCurve::P256),
@@ -245,9 +248,10 @@ fn material_from_spki(spki: &SubjectPublicKeyInfo<'_>) -> Option<JwsKeyMaterial>
             let (_, curve) = curves.into_iter().find(|(oid, _)| *oid == curve)?;
             Some(JwsKeyMaterial::Ec(curve, point.data().to_vec()))
         }
-        Parsed::DSA(_) | Parsed::GostR3410(_) | Parsed::GostR3410_2012(_) | Parsed::Unknown(_) => {
-            None
-        }
+        PublicKey::DSA(_)
+        | PublicKey::GostR3410(_)
+        | PublicKey::GostR3410_2012(_)
+        | PublicKey::Unknown(_) => None,
     }
 }
 
@@ -277,7 +281,7 @@ impl JwsVerificationKey {
     }
 }
 
-/// Why something is no token. The texts are those of Vault's library where clients may know them.
+/// Why a token cannot be parsed. Where clients may depend on a message, it is that of Vault's library.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum JwsParseError {
     #[error("compact JWS format must have three parts")]
@@ -290,7 +294,7 @@ pub(crate) enum JwsParseError {
     CriticalExtension,
 }
 
-/// RFC 7515, section 4. A derived struct would also take an array, and repetitions of members that it does not know.
+/// Whether `json` is an object without duplicate member names (RFC 7515, section 4). A derived `Deserialize` would also accept an array, and duplicates of unknown members.
 fn is_object_with_unique_names(json: &[u8]) -> bool {
     struct UniqueNamesVisitor;
     impl<'de> Visitor<'de> for UniqueNamesVisitor {
@@ -301,20 +305,22 @@ fn is_object_with_unique_names(json: &[u8]) -> bool {
         }
 
         fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<bool, A::Error> {
-            let (mut names, mut is_unique) = (BTreeSet::new(), true);
+            let mut names = BTreeSet::new();
+            let mut is_unique = true;
             while let Some((name, IgnoredAny)) = members.next_entry::<String, _>()? {
                 is_unique &= names.insert(name);
             }
             Ok(is_unique)
         }
     }
+
     let mut json = serde_json::Deserializer::from_slice(json);
     (&mut json)
         .deserialize_map(UniqueNamesVisitor)
         .unwrap_or(false)
 }
 
-/// A token without white space: files and YAML blocks add it at the end, and mail and terminals wrap lines.
+/// Removes all whitespace from a token: files and YAML blocks add it at the end, and mail and terminals wrap lines.
 pub(crate) fn strip_whitespace(text: &str) -> Cow<'_, str> {
     let text = encoding::trimmed(text);
     if text.contains(char::is_whitespace) {
@@ -323,18 +329,18 @@ pub(crate) fn strip_whitespace(text: &str) -> Cow<'_, str> {
     Cow::Borrowed(text)
 }
 
-/// A token that may be anybody's.
+/// A parsed token whose signature has not been verified.
 pub(crate) struct UnverifiedJwt<'t> {
-    /// How it says to be signed.
+    /// The header's `alg`.
     pub(crate) algorithm: JwsAlgorithm,
-    /// Names the key that is said to have signed it.
+    /// The header's `kid`.
     pub(crate) key_id: Option<String>,
     text: Cow<'t, str>,
     signature: Vec<u8>,
 }
 
 impl<'t> UnverifiedJwt<'t> {
-    /// Takes a token apart.
+    /// Parses a token in the compact serialization.
     ///
     /// # Errors
     /// See [`JwsParseError`].
@@ -355,6 +361,7 @@ impl<'t> UnverifiedJwt<'t> {
         if claims.contains('.') {
             return Err(JwsParseError::WrongPartCount);
         }
+
         let header = BASE64_URL_SAFE_NO_PAD.decode(header);
         let header = header.map_err(|_| JwsParseError::Malformed)?;
         if !is_object_with_unique_names(&header) {
@@ -362,10 +369,11 @@ impl<'t> UnverifiedJwt<'t> {
         }
         let header: ParsedJwsHeader =
             serde_json::from_slice(&header).map_err(|_| JwsParseError::Malformed)?;
-        // With `b64: false` the signer means the payload as it stands, not what it decodes to (RFC 7797).
+        // With `b64: false`, the signer means the payload as it is, not its base64 decoding (RFC 7797).
         if header.crit.is_some() || header.b64 == Some(false) {
             return Err(JwsParseError::CriticalExtension);
         }
+
         let signature = BASE64_URL_SAFE_NO_PAD.decode(signature);
         Ok(Self {
             algorithm: JwsAlgorithm::from_name(&header.alg)
@@ -376,12 +384,15 @@ impl<'t> UnverifiedJwt<'t> {
         })
     }
 
-    /// What it says, if one of `keys` has signed it.
+    /// Returns the claims if one of `keys` signed the token.
     pub(crate) fn verify(&self, keys: &[JwsVerificationKey]) -> Option<Value> {
-        self.is_signed_by(keys).then(|| self.unverified_claims())?
+        if !self.is_signed_by(keys) {
+            return None;
+        }
+        self.unverified_claims()
     }
 
-    /// A key of another name is not tried, if the token names one; a key without a name is.
+    /// Skips a key only if both it and the token have a key ID, and the two differ.
     fn is_signed_by(&self, keys: &[JwsVerificationKey]) -> bool {
         let is_candidate = |key: &&JwsVerificationKey| match (&self.key_id, &key.id) {
             (Some(key_id), Some(id)) => key_id == id,
@@ -392,7 +403,7 @@ impl<'t> UnverifiedJwt<'t> {
         keys.any(|key| key.verifies(self.algorithm, signing_input.as_bytes(), &self.signature))
     }
 
-    /// What it says, whoever has written it: for who asks somebody else whether it is true.
+    /// Returns the claims without checking the signature. The caller must verify the token in another way before trusting them.
     pub(crate) fn unverified_claims(&self) -> Option<Value> {
         let json = BASE64_URL_SAFE_NO_PAD
             .decode(self.text.split('.').nth(1)?)

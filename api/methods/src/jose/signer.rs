@@ -11,7 +11,7 @@ use base64::{
 };
 use serde_json::{Value, json};
 
-/// A P-256 key and its name.
+/// A P-256 key pair and its key ID.
 pub(crate) struct TestJwtSigner {
     key_pair: EcdsaKeyPair,
     key_id: &'static str,

@@ -1,14 +1,14 @@
-//! Whether a token is meant for us and valid now: RFC 7519, section 4.1, with the leeways and the words of Vault.
+//! Validates a token's issuer, subject, audience and times (RFC 7519, section 4.1), with Vault's leeways and error messages.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Seconds for which a token is valid that has no end, or had no beginning.
+/// The validity period that is assumed for a token without `exp`, or without both `nbf` and `iat`.
 const DEFAULT_LEEWAY_SECONDS: i64 = 150;
-/// Seconds that clocks may differ.
+/// Tolerated difference between this server's clock and the issuer's.
 const DEFAULT_CLOCK_SKEW_SECONDS: i64 = 60;
 
-/// Seconds in favour of a token; 0: the usual, negative: none.
+/// Tolerances of the time checks, in seconds. 0 uses the default, and a negative value allows none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JwtLeeways {
     pub(crate) expiration: i64,
@@ -16,21 +16,21 @@ pub(crate) struct JwtLeeways {
     pub(crate) clock_skew: i64,
 }
 
-/// What a token must say.
+/// The claims that a token must have.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ExpectedClaims<'a> {
-    /// Empty: anybody's.
+    /// Empty accepts any issuer.
     pub(crate) issuer: &'a str,
-    /// Empty: about anybody.
+    /// Empty accepts any subject.
     pub(crate) subject: &'a str,
-    /// One of them; none: for anybody.
+    /// The token must have one of these audiences. Empty accepts any.
     pub(crate) audiences: &'a [String],
     pub(crate) leeways: JwtLeeways,
-    /// Takes one without any date, as old Kubernetes tokens are.
+    /// Accepts a token without `iat`, `nbf` and `exp`, such as a legacy Kubernetes token.
     pub(crate) allows_undated: bool,
 }
 
-/// For whom a token is: one text or several.
+/// The values of the `aud` claim, which is a string or a list of strings.
 pub(crate) fn audiences(claims: &Value) -> Vec<&str> {
     match claims.get("aud") {
         Some(Value::Array(values)) => values.iter().filter_map(Value::as_str).collect(),
@@ -39,7 +39,7 @@ pub(crate) fn audiences(claims: &Value) -> Vec<&str> {
     }
 }
 
-/// Checks what `claims` say at `now`, seconds since the Unix epoch.
+/// Validates `claims` at `now`, which is in seconds since the Unix epoch.
 pub(crate) fn validate_claims(
     claims: &Value,
     expected: ExpectedClaims<'_>,
@@ -53,6 +53,7 @@ pub(crate) fn validate_claims(
     if !claim_matches("sub", expected.subject) {
         return Err("invalid subject (sub) claim");
     }
+
     let is_string_or_absent = |name| {
         claims
             .get(name)
@@ -61,7 +62,8 @@ pub(crate) fn validate_claims(
     if !["iss", "sub", "jti"].into_iter().all(is_string_or_absent) {
         return Err("invalid iss, sub or jti claim: expected a string");
     }
-    // It would otherwise pass for a token without an audience.
+
+    // A malformed `aud` would otherwise pass as a token without an audience.
     let is_wellformed = claims
         .get("aud")
         .is_none_or(|audience| match audience.as_array() {
@@ -71,28 +73,29 @@ pub(crate) fn validate_claims(
     if !is_wellformed {
         return Err("invalid audience (aud) claim: expected a string or a list of strings");
     }
-    let is_for = audiences(claims);
-    let is_for = |required: &String| is_for.contains(&required.as_str());
-    if !expected.audiences.is_empty() && !expected.audiences.iter().any(is_for) {
+    let token_audiences = audiences(claims);
+    let is_in_token = |required: &String| token_audiences.contains(&required.as_str());
+    if !expected.audiences.is_empty() && !expected.audiences.iter().any(is_in_token) {
         return Err(
             "invalid audience (aud) claim: audience claim does not match any expected audience",
         );
     }
-    let Some((not_before, expires, issued)) = validity_period(claims, expected.leeways)? else {
-        return match expected.allows_undated {
-            true => Ok(()),
-            false => Err("the token has none of the claims iat, nbf and exp"),
-        };
+
+    let Some(period) = validity_period(claims, expected.leeways)? else {
+        if expected.allows_undated {
+            return Ok(());
+        }
+        return Err("the token has none of the claims iat, nbf and exp");
     };
     let skew = leeway_or_default(expected.leeways.clock_skew, DEFAULT_CLOCK_SKEW_SECONDS);
     let now = i64::try_from(now).unwrap_or(i64::MAX);
-    if now.saturating_add(skew) < not_before {
+    if now.saturating_add(skew) < period.not_before {
         return Err("invalid not before (nbf) claim: token not yet valid");
     }
-    if now.saturating_sub(skew) > expires {
+    if now.saturating_sub(skew) > period.expires {
         return Err("invalid expiration time (exp) claim: token is expired");
     }
-    if now.saturating_add(skew) < issued {
+    if now.saturating_add(skew) < period.issued {
         return Err("the token's iat claim says that it was issued in the future");
     }
     Ok(())
@@ -102,19 +105,26 @@ fn leeway_or_default(leeway: i64, default: i64) -> i64 {
     if leeway == 0 { default } else { leeway.max(0) }
 }
 
-/// From when and until when it is valid, and when it was issued (0: not said). What is missing follows from the rest; `None`: there is no rest.
+/// A token's times, in seconds since the Unix epoch.
+struct ValidityPeriod {
+    not_before: i64,
+    expires: i64,
+    /// 0 if the token has no `iat`.
+    issued: i64,
+}
+
+/// Reads the token's times, and derives a missing `nbf` or `exp` from the others. `None` if it has none of the three.
 fn validity_period(
     claims: &Value,
     leeways: JwtLeeways,
-) -> Result<Option<(i64, i64, i64)>, &'static str> {
-    let [mut not_before, mut expires, issued] = [
-        numeric_date(claims, "nbf")?,
-        numeric_date(claims, "exp")?,
-        numeric_date(claims, "iat")?,
-    ];
+) -> Result<Option<ValidityPeriod>, &'static str> {
+    let mut not_before = numeric_date(claims, "nbf")?;
+    let mut expires = numeric_date(claims, "exp")?;
+    let issued = numeric_date(claims, "iat")?;
     if (not_before, expires, issued) == (0, 0, 0) {
         return Ok(None);
     }
+
     if expires == 0 {
         expires = issued.max(not_before).saturating_add(leeway_or_default(
             leeways.expiration,
@@ -130,17 +140,21 @@ fn validity_period(
             issued => issued,
         };
     }
-    Ok(Some((not_before, expires, issued)))
+    Ok(Some(ValidityPeriod {
+        not_before,
+        expires,
+        issued,
+    }))
 }
 
-/// A "NumericDate", which may have a fraction; 0: none.
+/// Reads a `NumericDate` claim, dropping any fraction. Returns 0 if the claim is absent.
 fn numeric_date(claims: &Value, name: &str) -> Result<i64, &'static str> {
     match claims.get(name) {
         None | Some(Value::Null) => Ok(0),
         Some(date) => {
             #[expect(clippy::cast_possible_truncation, reason = "its range is checked")]
-            let rounded = |date: f64| (date.abs() < 9e18).then_some(date as i64);
-            let date = date.as_i64().or_else(|| date.as_f64().and_then(rounded));
+            let truncate = |date: f64| (date.abs() < 9e18).then_some(date as i64);
+            let date = date.as_i64().or_else(|| date.as_f64().and_then(truncate));
             date.ok_or("invalid exp, nbf or iat claim: expected a number")
         }
     }

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-/// A single text, number or boolean is as good as a list of one.
+/// Returns a list's elements. A single string, number or boolean is treated as a list of one.
 pub(super) fn as_list(value: &Value) -> Option<&[Value]> {
     match value {
         Value::Array(values) => Some(values),
@@ -11,7 +11,7 @@ pub(super) fn as_list(value: &Value) -> Option<&[Value]> {
     }
 }
 
-/// A JSON number as sign, significant digits and power of ten. Equal for equal numbers, however they are written; floats would round.
+/// Returns a JSON number's sign, significant digits and power of ten. Equal numbers give equal results however they are written, whereas floats would round.
 fn normalize_decimal(text: &str) -> Option<(bool, String, i64)> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
@@ -37,7 +37,7 @@ pub(super) fn are_equal(left: &Value, right: &Value) -> bool {
     }
 }
 
-/// Whether the values that a role binds claims to can be compared with anything.
+/// Checks that each value of `bound_claims` has a type that can be compared with a claim.
 pub(super) fn validate_bound_claims(
     bound_claims: &Map<String, Value>,
     uses_globs: bool,

@@ -1,4 +1,4 @@
-//! What a role makes of a token's claims: who it is, in which groups, and whether the role is for them. Texts are Vault's.
+//! Applies a role to a token's claims: checks the bound claims, and extracts the user, groups and metadata. Error messages are Vault's.
 
 use serde_json::Value;
 use strongroom_kit::{LoginAlias, fields::StringMap, glob};
@@ -8,13 +8,13 @@ use super::{
     role::JwtRole,
 };
 
-/// Who a token is about.
+/// The entity alias and groups of a token's user.
 pub(super) struct JwtIdentity {
     pub(super) alias: LoginAlias,
     pub(super) groups: Vec<String>,
 }
 
-/// The claim of this name, or at this JSON pointer if it begins with a slash.
+/// Finds a non-null claim by name, or by JSON pointer if `name` starts with a slash.
 pub(super) fn find_claim<'c>(claims: &'c Value, name: &str) -> Option<&'c Value> {
     let claim = if name.starts_with('/') {
         claims.pointer(name)
@@ -24,7 +24,7 @@ pub(super) fn find_claim<'c>(claims: &'c Value, name: &str) -> Option<&'c Value>
     claim.filter(|value| !value.is_null())
 }
 
-/// Whether `claims` have the values that `role` binds them to.
+/// Checks `claims` against the role's `bound_claims`.
 pub(super) fn check_bound_claims(claims: &Value, role: &JwtRole) -> Result<(), String> {
     let uses_globs = role.bound_claims_type == "glob";
     for (name, bound) in &role.bound_claims {
@@ -34,6 +34,7 @@ pub(super) fn check_bound_claims(claims: &Value, role: &JwtRole) -> Result<(), S
             |side| format!("{side} claim {name:?} must be a string, boolean, integer or list");
         let actual = as_list(actual).ok_or_else(|| not_a_list("received"))?;
         let bound = as_list(bound).ok_or_else(|| not_a_list("bound"))?;
+
         let is_match = |bound: &Value| {
             actual
                 .iter()
@@ -72,7 +73,7 @@ pub(super) fn user_claim<'c>(claims: &'c Value, role: &JwtRole) -> Result<&'c st
     Ok(alias)
 }
 
-/// Who `claims` are about, for the role of this name. `fetched` are groups that replace those of `groups_claim`.
+/// Extracts the user's alias, metadata and groups. `fetched_groups`, if given, replace those in the role's `groups_claim`.
 pub(super) fn extract_identity(
     claims: &Value,
     role_name: &str,

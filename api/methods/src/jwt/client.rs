@@ -1,7 +1,6 @@
-//! Requests to an OIDC provider that authenticate this server as its client: RFC 6749, section 2.3.1.
+//! Sends requests to an OIDC provider, authenticated as its OAuth client (RFC 6749, section 2.3.1).
 //!
-//! The method belongs to the client's registration, which discovery does not show. So `client_secret_basic` is tried first and
-//! `client_secret_post` second, and a client for which only the second works is remembered.
+//! The authentication method is part of the client's registration, which discovery does not show. So `client_secret_basic` is tried first and `client_secret_post` second, and the method that works is cached.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -22,18 +21,18 @@ const AUTH_METHOD_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(60 * 60),
     usable: Duration::from_secs(60 * 60),
 };
-/// By endpoint and client ID: the method that the provider accepted last.
+/// The method that the provider last accepted, by endpoint and client ID.
 static AUTH_METHOD_CACHE: LazyLock<FetchCache<OidcClientAuthMethod, ()>> =
     LazyLock::new(|| FetchCache::new(1_000));
 
-/// Errors about the grant: the provider has accepted the client.
+/// Errors about the grant, which show that the provider accepted the client's credentials.
 const GRANT_ERRORS: [&str; 4] = [
     "authorization_pending",
     "expired_token",
     "invalid_grant",
     "slow_down",
 ];
-/// Characters of an error description that are logged.
+/// Maximum length of an error description in the log.
 const MAX_DESCRIPTION_CHARS: usize = 300;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,7 +41,7 @@ enum OidcClientAuthMethod {
     Post,
 }
 
-/// RFC 6749, section 5.2.
+/// An OAuth error response (RFC 6749, section 5.2).
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ProviderErrorResponse {
@@ -56,7 +55,7 @@ pub(super) fn encode_form(pairs: &[(&str, &str)]) -> String {
         .finish()
 }
 
-/// Posts `fields` to an endpoint of the provider. The inner error is the code with which it refuses; the outer one is an outage.
+/// Posts `fields` to an endpoint of the provider. The inner error is the provider's error code; the outer one is an outage.
 pub(super) async fn post_as_client<T: DeserializeOwned>(
     config: &JwtAuthConfig,
     provider: &OidcProviderMetadata,
@@ -80,6 +79,7 @@ pub(super) async fn post_as_client<T: DeserializeOwned>(
     } else {
         &[OidcClientAuthMethod::Basic, OidcClientAuthMethod::Post]
     };
+
     let mut rejections = Vec::new();
     for method in methods {
         let outcome = post_with_method(config, url, fields, *method).await?;
@@ -93,7 +93,8 @@ pub(super) async fn post_as_client<T: DeserializeOwned>(
         }
         rejections.extend(outcome.err());
     }
-    // The first attempt may have spent the code, so its error is the one that counts.
+
+    // The first attempt may have consumed the authorization code, so its error is the one to return.
     let errors: Vec<_> = rejections
         .iter()
         .map(|rejection| log_rejection(rejection, config, fields))
@@ -107,24 +108,29 @@ async fn post_with_method<T: DeserializeOwned>(
     fields: &[(&str, &str)],
     method: OidcClientAuthMethod,
 ) -> Result<Result<T, ProviderErrorResponse>, OutboundError> {
-    let (id, secret) = (
-        config.oidc_client_id.as_str(),
-        config.oidc_client_secret.reveal(),
-    );
+    let id = config.oidc_client_id.as_str();
+    let secret = config.oidc_client_secret.reveal();
     let mut fields = fields.to_vec();
     if method == OidcClientAuthMethod::Post {
         fields.retain(|(name, _)| *name != "client_id");
         fields.extend([("client_id", id), ("client_secret", secret)]);
     }
+
     let escape = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-    let (id, secret) = (escape(id), Secret::from(escape(secret)));
+    let escaped_id = escape(id);
+    let escaped_secret = Secret::from(escape(secret));
     let trust = config.provider_trust();
     let body = ZeroizingVec::new(encode_form(&fields).into_bytes());
     let call = OutboundRequest::post(url, &trust, "application/x-www-form-urlencoded", body);
     let response = match method {
-        OidcClientAuthMethod::Basic => call.basic_auth(&id, secret.reveal()).send().await?,
+        OidcClientAuthMethod::Basic => {
+            call.basic_auth(&escaped_id, escaped_secret.reveal())
+                .send()
+                .await?
+        }
         OidcClientAuthMethod::Post => call.send().await?,
     };
+
     let status = response.status;
     let unexpected = || OutboundError::Broken(format!("unexpected response with status {status}"));
     let mut rejection: ProviderErrorResponse =
@@ -134,6 +140,7 @@ async fn post_with_method<T: DeserializeOwned>(
             .map(Ok)
             .map_err(|_| unexpected());
     }
+
     let is_outage = status >= 500 || (status == 429 && rejection.error != "slow_down");
     if is_outage || (rejection.error.is_empty() && !matches!(status, 400 | 401 | 403)) {
         return Err(unexpected());
@@ -145,7 +152,7 @@ async fn post_with_method<T: DeserializeOwned>(
     Ok(Err(rejection))
 }
 
-/// Logs a refusal without the secrets that its description may repeat, and returns its code.
+/// Logs a rejection without the secrets that its description may repeat, and returns its error code.
 fn log_rejection(
     rejection: &ProviderErrorResponse,
     config: &JwtAuthConfig,

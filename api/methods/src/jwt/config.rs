@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{response::with_defaults, strict_logins};
 
-/// The end of a provider's address, which operators copy along.
+/// The discovery document's path, which operators often include in `oidc_discovery_url` by mistake.
 const DISCOVERY_PATH: &str = ".well-known/openid-configuration";
 
 pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
@@ -27,6 +27,7 @@ pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure>
             pair.retain(|_, value| value != "");
         }
     }
+
     let status = if fetch_error.is_none() {
         "valid"
     } else {
@@ -70,7 +71,7 @@ pub(super) async fn write_config(
     Ok(response)
 }
 
-/// Normalizes and checks `new`. Returns the warnings.
+/// Normalizes and validates `config`. Returns a response with any warnings.
 fn normalize_config(config: &mut JwtAuthConfig) -> Result<Response, Failure> {
     config.default_role = config.default_role.fold_case();
     for pem in &mut config.jwt_validation_pubkeys {

@@ -1,13 +1,11 @@
-//! Logins of people at an identity provider: OpenID Connect Core 1.0 with the authorization code and PKCE (RFC 7636) or the implicit
-//! flow (`form_post.rs`), and the device flow (RFC 8628).
+//! Interactive logins at an identity provider: OpenID Connect Core 1.0 with the authorization code flow and PKCE (RFC 7636) or the implicit flow (`form_post.rs`), and the device flow (RFC 8628).
 //!
-//! A login begins with `oidc/auth_url`, which anybody may call. Nothing is stored then: what has to be known at its end travels in the
-//! `state`, which only this mount can make and open (`state.rs`), so that any node can end it, also after another one leads.
+//! A login starts with the unauthenticated `oidc/auth_url`, which stores nothing. The data needed to complete the login travels in the `state`, which only this mount can encrypt and decrypt (`state.rs`). Any node can therefore complete it, even after a leader change.
 //!
 //! Invariants
-//! - A login ends once: its state is used up with the token that it gives.
-//! - The provider's codes are good for one exchange, whose answer is remembered for as long as a request may have to be decided again.
-//! - The ID token is the provider's, for us, and for this login (`nonce`).
+//! - A login completes once: its state is marked as used in the transaction that issues its token.
+//! - A provider's code is valid for one exchange, so the result is cached for as long as the request may be executed again.
+//! - The ID token was issued by the provider, for this client and for this login (`nonce`).
 
 use std::{
     sync::{Arc, LazyLock},
@@ -39,7 +37,7 @@ use crate::jose::{
     validity::{self, ExpectedClaims},
 };
 
-/// Time for which the answer to a code is remembered.
+/// How long the result of a code exchange is cached.
 const EXCHANGE_CACHE_TTL: Duration = Duration::from_secs(60);
 const EXCHANGE_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: EXCHANGE_CACHE_TTL,
@@ -49,7 +47,7 @@ static EXCHANGE_CACHE: LazyLock<FetchCache<ProviderTokenResponse, OutboundError>
     LazyLock::new(|| FetchCache::new(1_000));
 
 const OIDC_NOT_CONFIGURED: &str = "OIDC login is not configured for this mount";
-/// Seconds between two questions of who waits for a device's login.
+/// The polling interval of a device login if the provider specifies none.
 const DEFAULT_POLL_INTERVAL_SECONDS: u64 = 5;
 /// Claims about the ID token itself, which `userinfo` does not change.
 const ID_TOKEN_ONLY_CLAIMS: [&str; 8] = [
@@ -67,7 +65,7 @@ fn login_failed(reason: impl std::fmt::Display) -> Failure {
     Failure::BadRequest(format!("Vault login failed. {reason}"))
 }
 
-/// An outage of the provider. Anybody can start a login, so the cause goes to the log.
+/// Reports an outage of the provider. Logins are unauthenticated, so the cause is only logged.
 fn provider_unavailable(error: OutboundError) -> Failure {
     tracing::warn!(%error, "an OIDC provider is unavailable");
     Failure::Away("Vault login failed. The identity provider is unavailable.".to_owned())
@@ -113,6 +111,7 @@ pub(super) async fn auth_url(
     let state_key = cx.store.get::<OidcStateKey>("").await?;
     let state_key = state_key.ok_or_else(|| Failure::bad_request(OIDC_NOT_CONFIGURED))?;
     let provider = load_provider(&config).await?;
+
     let mut pending_login = PendingOidcLogin::new(name, cx.now())?;
     pending_login.client = state_key.client_nonce_hmac(params.client_nonce.reveal())?;
     if role.callback_mode == "device" {
@@ -121,23 +120,25 @@ pub(super) async fn auth_url(
         }
         return start_device_flow(&config, &provider, &role, &state_key, pending_login).await;
     }
+
     if params.redirect_uri.is_empty() {
         return Err(Failure::bad_request("missing redirect_uri"));
     }
     if !is_allowed_redirect_uri(&params.redirect_uri, &role.allowed_redirect_uris) {
         tracing::warn!(
-            "an OIDC login requested a redirect_uri that is not in the role's allowed_redirect_uris"
+            "an OIDC login requested a redirect_uri that is not in the role's \
+             allowed_redirect_uris"
         );
         return Ok(Data(OidcAuthUrlResponse::default()));
     }
+
     pending_login.redirect_uri = params.redirect_uri;
     let challenge =
         BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(state_key.pkce_verifier(&pending_login)?));
-    let (nonce, state, scopes) = (
-        state_key.id_token_nonce(&pending_login)?,
-        state_key.encrypt(&pending_login)?,
-        scope_parameter(&role),
-    );
+    let nonce = state_key.id_token_nonce(&pending_login)?;
+    let state = state_key.encrypt(&pending_login)?;
+    let scopes = scope_parameter(&role);
+
     let max_age = role.max_age.0.to_string();
     let post_uri = form_post::redirect_uri(cx, &pending_login.redirect_uri);
     let mut query = vec![("client_id", config.oidc_client_id.as_str())];
@@ -149,7 +150,7 @@ pub(super) async fn auth_url(
             ("response_type", "id_token"),
         ]);
     } else {
-        // As in Vault, without `response_mode`: its CLI posts without the configured CA and namespace.
+        // As in Vault, `response_mode` is omitted, because Vault's CLI posts without the configured CA and namespace.
         query.extend([
             ("code_challenge", challenge.as_str()),
             ("code_challenge_method", "S256"),
@@ -162,6 +163,7 @@ pub(super) async fn auth_url(
     if role.max_age.0 > 0 {
         query.push(("max_age", &max_age));
     }
+
     let endpoint = &provider.authorization_endpoint;
     let separator = if endpoint.contains('?') { '&' } else { '?' };
     Ok(Data(OidcAuthUrlResponse {
@@ -177,7 +179,7 @@ fn scope_parameter(role: &role::JwtRole) -> String {
     scopes.join(" ")
 }
 
-/// On this machine any port will do: RFC 8252, section 7.3.
+/// Whether `uri` is in `allowed`. A loopback URI matches with any port (RFC 8252, section 7.3).
 fn is_allowed_redirect_uri(uri: &str, allowed: &[String]) -> bool {
     let without_port = |uri: &str| {
         let mut uri: Url = uri.parse().ok()?;
@@ -219,9 +221,13 @@ pub(super) async fn callback(
 ) -> Result<LoginGrant, Failure> {
     let config = settings::require_config(cx).await?;
     let (state_key, pending_login) = state::load_pending_login(cx, &params.state).await?;
-    let posted = (config.is_form_post() && params.error.is_empty())
-        .then(|| form_post::find_posted_response(&pending_login, params.code.reveal()));
-    let response = posted.flatten().unwrap_or_else(|| {
+
+    let posted = if config.is_form_post() && params.error.is_empty() {
+        form_post::find_posted_response(&pending_login, params.code.reveal())
+    } else {
+        None
+    };
+    let response = posted.unwrap_or_else(|| {
         Arc::new(ProviderAuthorizationResponse {
             code: params.code,
             error: params.error,
@@ -229,7 +235,7 @@ pub(super) async fn callback(
         })
     });
     if !response.error.is_empty() {
-        let error_code = [
+        let known_codes = [
             "access_denied",
             "invalid_request",
             "invalid_scope",
@@ -242,16 +248,18 @@ pub(super) async fn callback(
             "consent_required",
         ];
         let error = response.error.to_ascii_lowercase();
-        let error = error_code.iter().find(|error_code| **error_code == error);
+        let error = known_codes.iter().find(|code| **code == error);
         return Err(login_failed(
             error.unwrap_or(&"The identity provider rejected the login."),
         ));
     }
+
     state_key.check_client_nonce(&pending_login, params.client_nonce.reveal())?;
     if !pending_login.device.is_empty() {
         return Err(login_failed("Expired or missing OAuth state."));
     }
-    // Only what the configured flow returns counts, so a client cannot avoid the code exchange.
+
+    // Only the credential of the configured flow is accepted, so a client cannot avoid the code exchange.
     let is_implicit = config.is_implicit();
     let credential = if is_implicit {
         &response.id_token
@@ -261,6 +269,7 @@ pub(super) async fn callback(
     if credential.reveal().is_empty() {
         return Err(login_failed("No code or id_token received."));
     }
+
     let provider = load_provider(&config).await?;
     let tokens = if is_implicit {
         Arc::new(ProviderTokenResponse {
@@ -278,23 +287,24 @@ pub(super) async fn callback(
         let tokens = exchange_code(&config, &provider, &pending_login, &query).await;
         tokens.map_err(provider_unavailable)?
     };
+
     let nonce = state_key.id_token_nonce(&pending_login)?;
     complete_login(cx, &config, &provider, pending_login, &tokens, Some(&nonce)).await
 }
 
-/// What the provider answers to a code.
+/// The response of the provider's token endpoint.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ProviderTokenResponse {
     id_token: Secret,
     access_token: Secret,
     refresh_token: Secret,
-    /// The provider's error code, if it refuses.
+    /// The provider's error code, if it rejected the request.
     #[serde(skip)]
     error: String,
 }
 
-/// Asks the provider's `token` endpoint; what it refuses is an answer, too.
+/// Exchanges a code at the provider's token endpoint. A rejection is returned as a response with `error` set.
 async fn exchange_code(
     config: &JwtAuthConfig,
     provider: &OidcProviderMetadata,
@@ -309,8 +319,9 @@ async fn exchange_code(
             ..ProviderTokenResponse::default()
         }))
     };
+
     if !pending_login.device.is_empty() {
-        // Most answers are that it is not done yet; the last one is remembered like any other.
+        // Most responses say that the login is still pending, so only the successful one is cached.
         let cached = EXCHANGE_CACHE.get_fresh(&pending_login.id, EXCHANGE_CACHE_AGES);
         if let Some(tokens) = cached {
             return Ok(tokens);
@@ -321,6 +332,7 @@ async fn exchange_code(
         }
         return Ok(tokens);
     }
+
     let request_body = ZeroizingVec::new(encode_form(query).into_bytes());
     let request_hash = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(&request_body));
     EXCHANGE_CACHE
@@ -332,7 +344,7 @@ async fn exchange_code(
         .await
 }
 
-/// Gives a token to whom the provider's answer is about.
+/// Verifies the provider's ID token, marks the login as used, and returns the grant for its user.
 async fn complete_login(
     cx: Cx<'_>,
     config: &JwtAuthConfig,
@@ -350,10 +362,12 @@ async fn complete_login(
     if tokens.id_token.reveal().is_empty() {
         return Err(login_failed("No id_token found in response."));
     }
+
     let (name, role) = login::resolve_role(cx, config, &pending_login.role).await?;
     if !addresses::allows(&role.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
+
     let invalid =
         |reason: String| Failure::BadRequest(format!("Token verification failed. {reason}"));
     let token = UnverifiedJwt::parse(tokens.id_token.reveal())
@@ -366,6 +380,7 @@ async fn complete_login(
     let mut claims = login::verify_signature(config, &token, invalid).await?;
     check_id_token_claims(cx, config, provider, &role, &claims, nonce).map_err(invalid)?;
     add_userinfo(config, provider, tokens, &mut claims).await;
+
     let grant = login::build_grant(cx, config, claims, (name, &role), &tokens.access_token).await;
     let mut grant = grant.map_err(|failure| {
         if let Failure::BadRequest(reason) = failure {
@@ -383,11 +398,12 @@ async fn complete_login(
         let name = ["oauth2_", name].concat();
         grant.metadata.insert(name, token.reveal().to_owned());
     }
+
     pending_login.mark_used(cx.store, cx.now()).await?;
     Ok(grant)
 }
 
-/// Whether a signed ID token is for this client, role and login.
+/// Checks that a signed ID token is for this client, role and login.
 fn check_id_token_claims(
     cx: Cx<'_>,
     config: &JwtAuthConfig,
@@ -405,6 +421,7 @@ fn check_id_token_claims(
         allows_undated: false,
     };
     validity::validate_claims(claims, expected, cx.now())?;
+
     let audiences = validity::audiences(claims);
     let is_bound = |audience: &String| audiences.contains(&audience.as_str());
     let bound = &role.bound_audiences;
@@ -418,6 +435,7 @@ fn check_id_token_claims(
     if authorized_party.is_some_and(|party| party != config.oidc_client_id) {
         return Err("the ID token was issued to another client (azp)".to_owned());
     }
+
     // A token from the browser may have been issued to any of its audiences. Version 0.1.0 accepts both kinds from the token endpoint.
     if nonce.is_some() && config.is_implicit() {
         if audiences.len() > 1 && authorized_party.is_none() {
@@ -429,6 +447,7 @@ fn check_id_token_claims(
             return Err("the ID token has no expiration time (exp)".to_owned());
         }
     }
+
     if nonce.is_some_and(|nonce| claims.get("nonce") != Some(&nonce.into())) {
         return Err("invalid ID token nonce.".to_owned());
     }
@@ -444,7 +463,7 @@ fn check_id_token_claims(
     Ok(())
 }
 
-/// Adds what the provider says of the person at its `userinfo` endpoint. Without it the claims of the ID token have to do.
+/// Adds the claims from the provider's `userinfo` endpoint. If that fails, the login continues with the ID token's claims.
 async fn add_userinfo(
     config: &JwtAuthConfig,
     provider: &OidcProviderMetadata,
@@ -454,6 +473,7 @@ async fn add_userinfo(
     if provider.userinfo_endpoint.is_empty() || tokens.access_token.reveal().is_empty() {
         return;
     }
+
     let trust = config.provider_trust();
     let call = OutboundRequest::get(&provider.userinfo_endpoint, &trust);
     let userinfo = match call.bearer(tokens.access_token.reveal()).send().await {
@@ -467,9 +487,11 @@ async fn add_userinfo(
         );
         return;
     };
+
     if userinfo.get("sub") != claims.get("sub") {
         tracing::warn!(
-            "ignoring the userinfo of an OIDC provider: its subject (sub) differs from the ID token's"
+            "ignoring the userinfo of an OIDC provider: its subject (sub) differs from the ID \
+             token's"
         );
         return;
     }
@@ -477,7 +499,7 @@ async fn add_userinfo(
     claims.extend(userinfo.filter(|(name, _)| !ID_TOKEN_ONLY_CLAIMS.contains(&name.as_str())));
 }
 
-/// What the provider says to the start of a device's login.
+/// The provider's response to the start of a device login (RFC 8628, section 3.2).
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct DeviceAuthorizationResponse {
@@ -485,7 +507,7 @@ struct DeviceAuthorizationResponse {
     user_code: String,
     verification_uri: String,
     verification_uri_complete: String,
-    /// What older ones say.
+    /// The name that older providers use for `verification_uri`.
     verification_url: String,
     interval: u64,
 }
@@ -503,6 +525,7 @@ async fn start_device_flow(
             "no device auth endpoint url discovered",
         ));
     }
+
     let scopes = scope_parameter(role);
     let query = [
         ("client_id", config.oidc_client_id.as_str()),
@@ -516,6 +539,7 @@ async fn start_device_flow(
     if authorization.device_code.is_empty() {
         return Err(rejected("the response has no device_code"));
     }
+
     pending_login.device = authorization.device_code;
     let verification_uris = [
         authorization.verification_uri_complete,
@@ -557,6 +581,7 @@ pub(super) async fn poll(cx: Cx<'_>, params: OidcPollRequest) -> Result<Response
     if pending_login.device.is_empty() {
         return Err(login_failed("Expired or missing OAuth state."));
     }
+
     let config = settings::require_config(cx).await?;
     let provider = load_provider(&config).await?;
     let code = pending_login.device.clone();
@@ -578,6 +603,7 @@ pub(super) async fn poll(cx: Cx<'_>, params: OidcPollRequest) -> Result<Response
             )));
         }
     }
+
     let grant = complete_login(cx, &config, &provider, pending_login, &tokens, None).await?;
     strongroom_kit::IntoResponse::answer(grant)
 }

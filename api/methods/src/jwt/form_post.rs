@@ -1,10 +1,8 @@
 //! The OAuth response mode `form_post`: the provider's response arrives at `POST oidc/callback`, and `GET oidc/callback` completes the login.
 //!
 //! Invariants
-//! - The POST is unauthenticated, so it stores nothing. The leader, which executes both requests, keeps a bounded number of responses in
-//!   memory.
-//! - Only the browser that posted a response for the console can use it: the redirect gives it a random `code`, under which the response is
-//!   kept. Whoever started the login and sent its URL to somebody else does not have that code.
+//! - The POST is unauthenticated, so it stores nothing. The leader, which executes both requests, keeps a bounded number of responses in memory.
+//! - Only the browser that posted a response for the console can use it: the redirect gives it a random `code`, under which the response is cached. An attacker who starts a login and sends its URL to a victim does not have that code.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -25,18 +23,18 @@ use super::{
     state::{self, PendingOidcLogin},
 };
 
-/// Time between the two requests.
+/// Maximum time between the POST and the GET.
 const POSTED_RESPONSE_TTL: Duration = Duration::from_secs(2 * 60);
 const POSTED_RESPONSE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: POSTED_RESPONSE_TTL,
     usable: POSTED_RESPONSE_TTL,
 };
-/// Bytes of a response's code, ID token and error together.
+/// Limit for the combined size of a response's code, ID token and error.
 const MAX_RESPONSE_BYTES: usize = 32 << 10;
 static POSTED_RESPONSES: LazyLock<FetchCache<ProviderAuthorizationResponse, ()>> =
     LazyLock::new(|| FetchCache::new(1_000));
 
-/// Begins the path of the console's redirect URIs.
+/// The path prefix of the console's redirect URIs.
 const CONSOLE_PATH_PREFIX: &str = "/ui/vault/auth/";
 /// The `code` with which Vault's clients refer to the posted response.
 const NO_CODE: &str = "no_code";
@@ -65,7 +63,7 @@ pub(super) struct ProviderAuthorizationResponse {
     pub(super) error: String,
 }
 
-/// The redirect URI for a provider that posts. The console accepts no form of another site, so, as in Vault, the API receives it.
+/// The redirect URI for a provider that posts its response. The console accepts no form from another site, so, as in Vault, the API receives it instead.
 pub(super) fn redirect_uri(cx: Cx<'_>, requested: &str) -> String {
     match requested.split_once(CONSOLE_PATH_PREFIX) {
         Some((server, _)) => format!("{server}/v1/{}oidc/callback", cx.request.mount.path),
@@ -73,7 +71,7 @@ pub(super) fn redirect_uri(cx: Cx<'_>, requested: &str) -> String {
     }
 }
 
-/// `POST oidc/callback`.
+/// Handles `POST oidc/callback`: caches the provider's response, and redirects a console login back to the console.
 pub(super) async fn receive(cx: Cx<'_>, params: OidcFormPostRequest) -> Result<Response, Failure> {
     if !settings::require_config(cx).await?.is_form_post() {
         return Err(Failure::UnsupportedOperation);
@@ -89,6 +87,7 @@ pub(super) async fn receive(cx: Cx<'_>, params: OidcFormPostRequest) -> Result<R
             "the provider's response is larger than {MAX_RESPONSE_BYTES} bytes"
         )));
     }
+
     let response = Arc::new(ProviderAuthorizationResponse {
         code: params.code,
         id_token: params.id_token,
@@ -99,6 +98,7 @@ pub(super) async fn receive(cx: Cx<'_>, params: OidcFormPostRequest) -> Result<R
     if !pending_login.redirect_uri.contains(CONSOLE_PATH_PREFIX) {
         return Ok(Response::default());
     }
+
     let invalid = |_| Failure::bad_request("redirect_uri is not a valid URL");
     let mut location = Url::parse(&pending_login.redirect_uri).map_err(invalid)?;
     location
@@ -119,11 +119,17 @@ pub(super) fn find_posted_response(
 ) -> Option<Arc<ProviderAuthorizationResponse>> {
     let refers_to_posted =
         pending_login.redirect_uri.contains(CONSOLE_PATH_PREFIX) || matches!(code, "" | NO_CODE);
-    let posted = refers_to_posted
-        .then(|| POSTED_RESPONSES.get_fresh(&cache_key(pending_login, code), POSTED_RESPONSE_AGES));
-    posted
-        .flatten()
-        .or_else(|| (code == NO_CODE).then(Arc::default))
+    if refers_to_posted
+        && let Some(posted) =
+            POSTED_RESPONSES.get_fresh(&cache_key(pending_login, code), POSTED_RESPONSE_AGES)
+    {
+        return Some(posted);
+    }
+    // `no_code` is only a placeholder, so it must not be taken for an authorization code.
+    if code == NO_CODE {
+        return Some(Arc::default());
+    }
+    None
 }
 
 fn cache_key(pending_login: &PendingOidcLogin, code: &str) -> String {

@@ -1,4 +1,4 @@
-//! Logins with a token that the client has.
+//! Login with a JWT that the client presents, and token renewal.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -32,7 +32,7 @@ pub(super) struct JwtLoginRequest {
     distributed_claim_access_token: Secret,
 }
 
-/// The role of a login that asks for `name`.
+/// Loads the role `name`, or the mount's default role if `name` is empty, and returns it with its normalized name.
 pub(super) async fn resolve_role(
     cx: Cx<'_>,
     config: &settings::JwtAuthConfig,
@@ -69,7 +69,8 @@ pub(super) async fn login(
     }
     if config.is_oidc_enabled() && strict_logins::applies(cx, "config").await? {
         return Err(Failure::bad_request(
-            "a mount with oidc_client_id accepts only OIDC logins; use another mount for JWT logins",
+            "a mount with oidc_client_id accepts only OIDC logins; use another mount for JWT \
+             logins",
         ));
     }
     if jwt.reveal().trim().is_empty() {
@@ -78,6 +79,7 @@ pub(super) async fn login(
     if !addresses::allows(&role.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
+
     let claims = verify_jwt(cx, &config, &role, jwt.reveal()).await?;
     if role.bound_audiences.is_empty() && !validity::audiences(&claims).is_empty() {
         return Err(Failure::bad_request(
@@ -121,7 +123,7 @@ async fn verify_jwt(
     Ok(claims)
 }
 
-/// The claims of `token`, if a key of the mount has signed it. `refuse` creates the error for a token that is at fault.
+/// Returns the claims of `token` if a key of the mount signed it. `reject` creates the error for an invalid signature.
 pub(super) async fn verify_signature(
     config: &settings::JwtAuthConfig,
     token: &UnverifiedJwt<'_>,
@@ -137,7 +139,7 @@ pub(super) async fn verify_signature(
         })
 }
 
-/// What whoever `claims` are about gets from the role, if that is for them. `access_token` is the user's, and may be empty.
+/// Checks the role's bound claims and returns the grant for the user in `claims`. `access_token` is the user's, and may be empty.
 pub(super) async fn build_grant(
     cx: Cx<'_>,
     config: &settings::JwtAuthConfig,
@@ -153,6 +155,7 @@ pub(super) async fn build_grant(
         access_token,
     ))
     .await?;
+
     let identity =
         claims::extract_identity(&claims, &name, role, groups).map_err(Failure::BadRequest)?;
     claims::check_bound_claims(&claims, role)
@@ -167,7 +170,7 @@ pub(super) async fn build_grant(
     })
 }
 
-/// Whose login it would be.
+/// Returns the name of the role that a login request is for, or an empty string if it does not exist.
 pub(super) async fn resolve_role_name(
     cx: Cx<'_>,
     JwtLoginRequest { role, .. }: JwtLoginRequest,
@@ -180,13 +183,13 @@ pub(super) async fn resolve_role_name(
     }
 }
 
-/// What a login has kept.
+/// The data that a login stores with its token for renewals.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct JwtRenewalData {
     role: String,
 }
 
-/// A token lives on as its role says now.
+/// Renews a token with the role's current token settings.
 pub(super) async fn renew(
     cx: Cx<'_>,
     JwtRenewalData { role }: JwtRenewalData,

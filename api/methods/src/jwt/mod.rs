@@ -1,11 +1,10 @@
-//! Logins by signed tokens: programs show one that they have (`jwt`), people fetch one from an identity provider (`oidc`). Both types of
-//! mounts can do both.
+//! The JWT/OIDC auth method: applications present a signed token (`jwt`), and users obtain one from an identity provider (`oidc`). Both mount types support both kinds of login.
 //!
-//! Stored: the [`Settings`](settings::Settings) of the mount and its roles.
+//! Storage: the mount's [`JwtAuthConfig`](settings::JwtAuthConfig) and its roles.
 //!
 //! Invariants
-//! - Who logs in is said by a token that a configured key has signed, that is meant for the role, and whose time has come and not passed.
-//! - Keys of others are kept in memory (`jose/keys.rs`); unauthenticated clients cannot have them fetched at will.
+//! - A client is identified by a token that a configured key has signed, that is meant for the role, and that is within its validity period.
+//! - Providers' keys are cached in memory (`jose/keys.rs`); unauthenticated clients cannot have them fetched at will.
 
 use strongroom_kit::{
     Endpoints, Placement, UnsupportedField, delete, list, list_records, read,
@@ -49,7 +48,7 @@ const UNSUPPORTED_ROLE_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::refused("token_policies_template_claims", "attach policies to external groups"),
 ];
 
-/// `name`: `jwt` or `oidc`.
+/// `mount_type` is `jwt` or `oidc`.
 #[rustfmt::skip]
 pub(crate) fn endpoints(mount_type: &'static str, description: &'static str) -> Endpoints {
     Endpoints::new(mount_type, description, [

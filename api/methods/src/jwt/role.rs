@@ -1,4 +1,4 @@
-//! Roles: which tokens they are for, and what those get.
+//! JWT and OIDC roles: which JWTs they accept, and the settings of the tokens that they issue.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -13,7 +13,7 @@ use strongroom_kit::{
 use super::claim_values;
 use crate::jose::validity::JwtLeeways;
 
-/// Seconds with a sign, which can be written as a duration.
+/// A signed number of seconds, which a request can also give as a duration string.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct LeewaySeconds(i64);
 
@@ -140,11 +140,10 @@ impl StoredRecord for JwtRoleRecord {
 
 impl JwtRole {
     fn new() -> Self {
-        let owned = str::to_owned;
         Self {
-            bound_claims_type: owned("string"),
-            callback_mode: owned("client"),
-            role_type: owned("oidc"),
+            bound_claims_type: "string".to_owned(),
+            callback_mode: "client".to_owned(),
+            role_type: "oidc".to_owned(),
             ..Self::default()
         }
     }
@@ -157,11 +156,14 @@ impl JwtRole {
         }
     }
 
-    /// Finds what cannot be, in Vault's words.
+    /// Rejects invalid settings, with Vault's error messages.
     fn validate(&self) -> Result<(), Failure> {
         let require_one_of = |name: &str, value: &str, allowed: &[&str]| {
-            let invalid = || Failure::BadRequest(format!("invalid '{name}': {value}"));
-            allowed.contains(&value).then_some(()).ok_or_else(invalid)
+            if allowed.contains(&value) {
+                Ok(())
+            } else {
+                Err(Failure::BadRequest(format!("invalid '{name}': {value}")))
+            }
         };
         require_one_of("role_type", &self.role_type, &["jwt", "oidc"])?;
         require_one_of(
@@ -172,6 +174,7 @@ impl JwtRole {
         require_one_of("callback_mode", &self.callback_mode, &["client", "device"])?;
         claim_values::validate_bound_claims(&self.bound_claims, self.bound_claims_type == "glob")
             .map_err(Failure::BadRequest)?;
+
         let mut targets = BTreeSet::from(["role"]);
         for target in self.claim_mappings.values() {
             if !targets.insert(target) {
@@ -184,6 +187,7 @@ impl JwtRole {
                 }));
             }
         }
+
         let token_names = ["access_token", "id_token", "refresh_token"];
         let mut requested = self.oauth2_metadata.iter();
         if let Some(unknown) = requested.find(|name| !token_names.contains(&name.as_str())) {
@@ -191,6 +195,7 @@ impl JwtRole {
                 "Unrecognized oauth2 metadata name {unknown}"
             )));
         }
+
         let is_bound = !self.bound_audiences.is_empty()
             || !self.token_bound_cidrs.is_empty()
             || !self.bound_subject.is_empty()
@@ -215,7 +220,7 @@ impl JwtRole {
     }
 }
 
-/// The role of this name, in whatever case it is written.
+/// Finds a role by name, ignoring case.
 pub(super) async fn find_role(cx: Cx<'_>, name: &str) -> Result<Option<JwtRole>, Failure> {
     let role = cx.store.get::<JwtRoleRecord>(&name.fold_case()).await?;
     Ok(role.map(|JwtRoleRecord(settings)| settings))
@@ -245,12 +250,13 @@ pub(super) async fn write_role(
     let old = find_role(cx, &change.name).await?;
     let mut role = change.apply_to(Some(old.unwrap_or_else(JwtRole::new)))?;
     role.policies.iter_mut().for_each(normalize_policies);
-    renamed!(change, role: policies token_policies, num_uses token_num_uses, ttl token_ttl, max_ttl token_max_ttl,
-        period token_period, bound_cidrs token_bound_cidrs);
+    renamed!(change, role: policies token_policies, num_uses token_num_uses, ttl token_ttl,
+        max_ttl token_max_ttl, period token_period, bound_cidrs token_bound_cidrs);
     role.settle_at(cx.store.feature_level())?;
     if let Some(legacy_cidrs) = &mut role.bound_cidrs {
         legacy_cidrs.clone_from(&role.token_bound_cidrs);
     }
+
     role.validate()?;
     let mount_max_ttl = cx.request.mount.max_lease_ttl;
     if role.token_period.0 > mount_max_ttl {
@@ -261,6 +267,7 @@ pub(super) async fn write_role(
             format_duration(mount_max_ttl)
         )));
     }
+
     let mut response = Response::default();
     if role.token_max_ttl.0 > mount_max_ttl {
         response = response.with_warning(
@@ -271,6 +278,7 @@ pub(super) async fn write_role(
         response = response
             .with_warning("verbose_oidc_logging has no effect: tokens and claims are never logged");
     }
+
     cx.store
         .put(&change.name.fold_case(), &JwtRoleRecord(role))?;
     Ok(response)

@@ -1,4 +1,4 @@
-//! The stored settings of a mount, which say which tokens are trusted: static keys, a JWKS URL, or OIDC discovery.
+//! The stored configuration of a mount, which names the trusted keys: static keys, JWKS URLs, or OIDC discovery.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -108,14 +108,14 @@ impl StoredRecord for JwtAuthConfig {
     const WRAPPED: bool = true;
 }
 
-/// The settings of the mount.
+/// Loads the mount's configuration, or fails with status 400.
 pub(super) async fn require_config(cx: Cx<'_>) -> Result<JwtAuthConfig, Failure> {
     let missing = || Failure::bad_request("could not load configuration");
     cx.store.get("").await?.ok_or_else(missing)
 }
 
 impl JwtAuthConfig {
-    /// How the identity provider, or who has the keys at `ca_pem`, is known.
+    /// The TLS trust settings for a server whose CA certificates are `ca_pem`.
     fn trust(&self, ca_pem: &str) -> ServerTrust {
         ServerTrust {
             ca_pem: ca_pem.to_owned(),
@@ -124,12 +124,12 @@ impl JwtAuthConfig {
         }
     }
 
-    /// How the identity provider is known.
+    /// The TLS trust settings for the OIDC provider.
     pub(super) fn provider_trust(&self) -> ServerTrust {
         self.trust(&self.oidc_discovery_ca_pem)
     }
 
-    /// Where the keys are.
+    /// The source of the keys that verify tokens.
     pub(super) fn key_source(&self) -> JwtKeySource<'_> {
         if !self.jwt_validation_pubkeys.is_empty() {
             return JwtKeySource::StaticPem(&self.jwt_validation_pubkeys);
@@ -150,14 +150,14 @@ impl JwtAuthConfig {
         )
     }
 
-    /// Algorithms that tokens may be signed with; empty: all.
+    /// Whether `jwt_supported_algs` allows `algorithm`. An empty list allows all.
     pub(super) fn allows_algorithm(&self, algorithm: JwsAlgorithm) -> bool {
         let mut names = self.jwt_supported_algs.iter();
         self.jwt_supported_algs.is_empty()
             || names.any(|name| JwsAlgorithm::from_name(name) == Some(algorithm))
     }
 
-    /// Whether people can log in through a browser.
+    /// Whether the mount is configured for OIDC logins.
     pub(super) fn is_oidc_enabled(&self) -> bool {
         !self.oidc_discovery_url.is_empty() && !self.oidc_client_id.is_empty()
     }
@@ -184,25 +184,35 @@ impl JwtAuthConfig {
         self.uses_implicit_flow = feature_level >= required_level && self.wants_id_token();
         if feature_level < required_level {
             if !std::mem::take(&mut self.unsupported_critical_cert_extensions).is_empty() {
-                warnings.push(format!("unsupported_critical_cert_extensions is ignored: it needs feature level {required_level}"));
+                warnings.push(format!(
+                    "unsupported_critical_cert_extensions is ignored: it needs feature level \
+                     {required_level}"
+                ));
             }
             if self.wants_id_token() {
-                warnings.push(format!("the response type id_token needs feature level {required_level}; until it is written at that level, logins use the authorization code flow"));
+                warnings.push(format!(
+                    "the response type id_token needs feature level {required_level}; until it is \
+                     written at that level, logins use the authorization code flow"
+                ));
             }
         }
+
         let is_arc = |arc: &str| {
             arc.parse::<u128>()
                 .is_ok_and(|number| number.to_string() == arc)
         };
         for oid in &self.unsupported_critical_cert_extensions {
             if !oid.contains('.') || !oid.split('.').all(is_arc) {
-                warnings.push(format!("{oid:?} in unsupported_critical_cert_extensions is ignored: it is not an OID in dotted decimal notation"));
+                warnings.push(format!(
+                    "{oid:?} in unsupported_critical_cert_extensions is ignored: it is not an OID \
+                     in dotted decimal notation"
+                ));
             }
         }
         warnings
     }
 
-    /// Finds what cannot be, in Vault's words.
+    /// Rejects an invalid configuration, with Vault's error messages.
     pub(super) fn validate(&self) -> Result<(), Failure> {
         let sources = [
             !self.oidc_discovery_url.is_empty(),
@@ -238,6 +248,7 @@ impl JwtAuthConfig {
                 "invalid jwt_supported_algs: unsupported signing algorithm {other:?}"
             ));
         }
+
         let types = &self.oidc_response_types;
         if !types
             .iter()
@@ -248,6 +259,7 @@ impl JwtAuthConfig {
                 types.join(" ")
             ));
         }
+
         match self.oidc_response_mode.as_str() {
             "" | "query" if self.wants_id_token() => {
                 return reject(

@@ -5,29 +5,29 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Secret, StoredRecord, Transaction, random, store::empty_value};
 
-/// Seconds that people have for a login. Vault's.
+/// The time that a user has to complete a login, as in Vault.
 const LOGIN_TTL_SECONDS: u64 = 10 * 60;
-/// States that are used up are remembered here until their time is over, in a folder for each ten minutes.
+/// Holds a marker for each used state until the state expires, in one subfolder per ten minutes.
 const USED_STATE_FOLDER: &str = "used-state";
-/// Rows that a login clears away at most.
+/// Maximum number of expired markers that one login removes.
 const MAX_SWEPT_PER_LOGIN: usize = 500;
 
-/// A login that has begun.
+/// An OIDC login that has started and is not yet complete.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PendingOidcLogin {
-    /// Random.
+    /// A random ID, from which the ID token nonce and the PKCE verifier are derived.
     pub(super) id: String,
     pub(super) role: String,
-    /// Seconds since the Unix epoch.
+    /// When the login expires, in seconds since the Unix epoch.
     until: u64,
-    /// See [`OidcStateKey::client`].
+    /// The HMAC of the client's `client_nonce`, or empty if it sent none. See [`OidcStateKey::client_nonce_hmac`].
     pub(super) client: String,
     pub(super) redirect_uri: String,
-    /// The provider's code for a device's login.
+    /// The provider's `device_code` in a device login. Empty in the other flows.
     pub(super) device: String,
 }
 
-/// What opens states: the mount's own.
+/// The mount's key, which encrypts the `state` parameter and derives the values that are bound to a login.
 #[derive(Serialize, Deserialize)]
 pub(super) struct OidcStateKey(Secret);
 
@@ -40,7 +40,7 @@ fn encryption_failed<E>(_: E) -> Failure {
     Failure::Internal("failed to encrypt the OIDC state".to_owned())
 }
 
-/// The pending login that `state` belongs to.
+/// Decrypts `state`, and returns the mount's key and the login. Fails if the login has expired or is already complete.
 pub(super) async fn load_pending_login(
     cx: Cx<'_>,
     state: &str,
@@ -81,19 +81,20 @@ impl OidcStateKey {
         Ok(BASE64_URL_SAFE_NO_PAD.encode(buffer))
     }
 
-    /// `None`: it is not ours, or too old.
+    /// Returns `None` if this key did not encrypt `state`, or if the login has expired.
     pub(super) fn decrypt(&self, state: &str, now: u64) -> Option<PendingOidcLogin> {
         let mut buffer = BASE64_URL_SAFE_NO_PAD.decode(state).ok()?;
         let nonce = buffer.split_off(buffer.len().checked_sub(NONCE_LEN)?);
         let nonce = Nonce::try_assume_unique_for_key(&nonce).ok()?;
-        let buffer = self
+        let plaintext = self
             .cipher()?
             .open_in_place(nonce, Aad::empty(), &mut buffer);
-        let pending_login: PendingOidcLogin = strongroom_kit::record::decode(buffer.ok()?).ok()?;
+        let pending_login: PendingOidcLogin =
+            strongroom_kit::record::decode(plaintext.ok()?).ok()?;
         (now < pending_login.until).then_some(pending_login)
     }
 
-    /// By which the client that begins a login is known at its end; empty: it gave nothing.
+    /// The HMAC of a `client_nonce`, which binds a login to the client that started it. Empty if `nonce` is empty.
     pub(super) fn client_nonce_hmac(&self, nonce: &str) -> Result<String, Failure> {
         if nonce.is_empty() {
             return Ok(String::new());
@@ -115,7 +116,7 @@ impl OidcStateKey {
         Ok(())
     }
 
-    /// What the ID token must repeat.
+    /// The `nonce` claim that the login's ID token must have.
     pub(super) fn id_token_nonce(
         &self,
         pending_login: &PendingOidcLogin,
@@ -123,7 +124,7 @@ impl OidcStateKey {
         self.derive("nonce", &pending_login.id)
     }
 
-    /// With which we prove to the provider that we have begun the login: PKCE's `code_verifier`, at least 43 characters.
+    /// The PKCE `code_verifier`, which proves to the provider that this server started the login. It must have at least 43 characters.
     pub(super) fn pkce_verifier(
         &self,
         pending_login: &PendingOidcLogin,
@@ -158,12 +159,12 @@ impl PendingOidcLogin {
         )
     }
 
-    /// Whether the login has ended.
+    /// Whether the login has already been completed.
     pub(super) async fn is_used(&self, store: &Transaction<'_>) -> Result<bool, Failure> {
         Ok(store.read(&self.used_marker_path(), false).await?.is_some())
     }
 
-    /// Ends the login, and clears away what nobody can use any more.
+    /// Marks the login as completed, and removes the markers of expired logins.
     pub(super) async fn mark_used(&self, store: &Transaction<'_>, now: u64) -> Result<(), Failure> {
         store.write(self.used_marker_path(), Some(empty_value()), false);
         let mut remaining = MAX_SWEPT_PER_LOGIN;

@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use crate::jose::{parse_pem_key, strip_whitespace};
 
-/// What a pod knows of its own cluster.
+/// The CA certificate and service account token that Kubernetes mounts into a pod.
 const POD_CA_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt";
 const POD_TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
@@ -106,14 +106,14 @@ pub(super) async fn write_config(
     let trust = config.trust().await.map_err(Failure::BadRequest)?;
     let mut response = Response::default();
     if let Err(error) = trust.check() {
-        // Vault takes it, and every login fails then.
+        // Only a warning, because Vault accepts such a value. Every login will fail.
         response = response.with_warning(format!("kubernetes_ca_cert cannot be used: {error}"));
     }
     cx.store.put("", &config)?;
     Ok(response)
 }
 
-/// Normalizes and checks `new`.
+/// Normalizes and validates `config`.
 fn normalize_config(cx: Cx<'_>, config: &mut KubernetesAuthConfig) -> Result<(), Failure> {
     config.kubernetes_host = config.kubernetes_host.trim().to_owned();
     config.token_reviewer_jwt = strip_whitespace(config.token_reviewer_jwt.reveal())
@@ -122,6 +122,7 @@ fn normalize_config(cx: Cx<'_>, config: &mut KubernetesAuthConfig) -> Result<(),
     if config.kubernetes_host.is_empty() {
         return Err(Failure::bad_request("no host provided"));
     }
+
     Feature::RoleConstraints.require_for(
         "use_annotations_as_alias_metadata",
         config.use_annotations_as_alias_metadata,
@@ -134,7 +135,8 @@ fn normalize_config(cx: Cx<'_>, config: &mut KubernetesAuthConfig) -> Result<(),
         config.disable_local_ca_jwt && !has_ca,
         cx.store.feature_level(),
     )?;
-    // The pod's token would be sent to a host of a tenant's choice.
+
+    // Otherwise the pod's token would be sent to a host that a namespace's administrator chose.
     if !config.disable_local_ca_jwt && !cx.request.mounts.may_use_host() {
         crate::check::require(
             has_ca,
@@ -142,6 +144,7 @@ fn normalize_config(cx: Cx<'_>, config: &mut KubernetesAuthConfig) -> Result<(),
         )?;
         config.disable_local_ca_jwt = true;
     }
+
     if config
         .pem_keys
         .iter()
@@ -162,7 +165,7 @@ pub fn import_config(cx: Cx<'_>, fields: &RequestFields) -> Result<(), Failure> 
 }
 
 impl KubernetesAuthConfig {
-    /// How the API is known.
+    /// The TLS trust settings for the Kubernetes API.
     pub(super) async fn trust(&self) -> Result<ServerTrust, String> {
         if self.disable_local_ca_jwt || !self.kubernetes_ca_cert.is_empty() {
             return Ok(ServerTrust::from_ca_pem(&self.kubernetes_ca_cert));
@@ -173,9 +176,9 @@ impl KubernetesAuthConfig {
         Ok(ServerTrust::from_ca_pem(&pod_ca))
     }
 
-    /// The token that the API is asked with, if who logs in has given `own`. A pod's own token changes about once an hour.
+    /// The bearer token for the Kubernetes API: the configured one, else the pod's, else `client_jwt`. The pod's token is read each time because it changes about once an hour.
     pub(super) async fn reviewer_token(&self, client_jwt: &str) -> Zeroizing<String> {
-        // Version 0.1.0 stored it with its white space.
+        // Version 0.1.0 stored the token with its whitespace.
         let configured = strip_whitespace(self.token_reviewer_jwt.reveal());
         if !configured.is_empty() {
             return configured.into_owned().into();

@@ -1,4 +1,4 @@
-//! Logins of pods.
+//! Login with a Kubernetes service account token, and token renewal.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -32,7 +32,7 @@ fn denied(reason: &str) -> Failure {
     Failure::DeniedBecause(reason.to_owned())
 }
 
-/// Anybody can log in, so the cause goes to the log.
+/// The error for an outage. Logins are unauthenticated, so it omits the cause, which the caller logs.
 fn api_unavailable() -> Failure {
     Failure::Away("the Kubernetes API is unavailable".to_owned())
 }
@@ -48,6 +48,7 @@ pub(super) async fn login(
     if jwt.is_empty() {
         return Err(Failure::bad_request("missing jwt"));
     }
+
     let unknown_role = || Failure::BadRequest(format!("invalid role name {role:?}"));
     let stored_role = role::find_role(cx, &role).await?.ok_or_else(unknown_role)?;
     if !addresses::allows(&stored_role.token_bound_cidrs, cx.request.client) {
@@ -56,18 +57,21 @@ pub(super) async fn login(
     let config: Option<KubernetesAuthConfig> = cx.store.get("").await?;
     let config =
         config.ok_or_else(|| Failure::bad_request("could not load backend configuration"))?;
+
     let claims = validated_claims(cx, &config, &stored_role, &jwt)?;
     let claimed = claimed_service_account(&claims)
         .ok_or_else(|| Failure::bad_request("could not parse UID from claims"))?;
     if !glob::any_matches(&stored_role.bound_service_account_names, &claimed.name) {
         return Err(denied("service account name not authorized"));
     }
+
     let api = KubernetesAuthApi {
         host: &config.kubernetes_host,
         trust: config.trust().await.map_err(Failure::Unavailable)?,
         bearer_token: config.reviewer_token(&jwt).await,
     };
     check_namespace(&api, &stored_role, &claimed.namespace).await?;
+
     let audiences = match stored_role.audience.as_str() {
         "" => validity::audiences(&claims),
         audience => vec![audience],
@@ -86,14 +90,16 @@ pub(super) async fn login(
     if reviewed.as_ref().as_ref() != Some(&claimed) {
         return Err(Failure::Denied);
     }
-    let annotations = match config.use_annotations_as_alias_metadata {
-        true => fetch_annotation_metadata(&api, &claimed).await?,
-        false => StringMap::new(),
+
+    let annotations = if config.use_annotations_as_alias_metadata {
+        fetch_annotation_metadata(&api, &claimed).await?
+    } else {
+        StringMap::new()
     };
     build_grant(role, &stored_role, claimed, &claims, annotations)
 }
 
-/// The alias metadata that the annotations of a reviewed service account ask for.
+/// Fetches the alias metadata from the annotations of a reviewed service account.
 async fn fetch_annotation_metadata(
     api: &KubernetesAuthApi<'_>,
     account: &KubernetesServiceAccount,
@@ -110,7 +116,7 @@ async fn fetch_annotation_metadata(
     Ok(annotations.collect())
 }
 
-/// What the token says; signed by one of the cluster's keys, if they are known.
+/// Validates the token's claims and returns them. The signature is verified only if `pem_keys` is set.
 fn validated_claims(
     cx: Cx<'_>,
     config: &KubernetesAuthConfig,
@@ -126,6 +132,7 @@ fn validated_claims(
             "invalid algorithm (alg) header parameter: token signed with unexpected algorithm",
         ));
     }
+
     let claims = if config.pem_keys.is_empty() {
         token.unverified_claims()
     } else {
@@ -137,6 +144,7 @@ fn validated_claims(
         token.verify(&keys)
     };
     let claims = claims.ok_or(Failure::Denied)?;
+
     let audience = [role.audience.clone()];
     let expected = ExpectedClaims {
         issuer: if config.disable_iss_validation {
@@ -156,7 +164,7 @@ fn validated_claims(
     Ok(claims)
 }
 
-/// Whose the token says to be. Tokens of Kubernetes before 1.21 say it elsewhere.
+/// The service account that the token claims to belong to. Tokens from Kubernetes before 1.21 use other claims.
 fn claimed_service_account(claims: &Value) -> Option<KubernetesServiceAccount> {
     let as_string = |value: Option<&Value>| value?.as_str().map(str::to_owned);
     let legacy_claim =
@@ -187,7 +195,8 @@ async fn check_namespace(
     let not_authorized = || denied("namespace not authorized");
     let selector = &role.bound_service_account_namespace_selector;
     let selector = LabelSelector::parse(selector).ok_or_else(not_authorized)?;
-    // It stands in a path, and the token may be anybody's.
+
+    // The namespace becomes part of a URL path, and the token has not been reviewed yet.
     let is_name_byte =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     if namespace.is_empty() || !namespace.bytes().all(is_name_byte) {
@@ -226,6 +235,7 @@ fn build_grant(
     let secret_name = claims.get("kubernetes.io/serviceaccount/secret.name");
     let secret_name = secret_name.and_then(Value::as_str).unwrap_or_default();
     let display_name = [&namespace, "-", &name].concat();
+
     let mut metadata = StringMap::from([
         ("service_account_name".to_owned(), name),
         ("service_account_namespace".to_owned(), namespace),
@@ -240,6 +250,7 @@ fn build_grant(
             "an annotation of the service account sets the reserved alias metadata key {key:?}"
         )));
     }
+
     annotations.extend(metadata.clone());
     let alias = LoginAlias {
         name: alias,
@@ -256,7 +267,7 @@ fn build_grant(
     })
 }
 
-/// Whose login it would be.
+/// Returns the name of the role that a login request is for, or an empty string if it does not exist.
 pub(super) async fn resolve_role_name(
     cx: Cx<'_>,
     KubernetesLoginRequest { role, .. }: KubernetesLoginRequest,
@@ -265,13 +276,13 @@ pub(super) async fn resolve_role_name(
     Ok(stored_role.map_or_else(String::new, |_| role))
 }
 
-/// What a login has kept.
+/// The data that a login stores with its token for renewals.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct KubernetesRenewalData {
     role: String,
 }
 
-/// A token lives on as its role says now.
+/// Renews a token with the role's current token settings.
 pub(super) async fn renew(
     cx: Cx<'_>,
     KubernetesRenewalData { role }: KubernetesRenewalData,

@@ -1,11 +1,10 @@
-//! Kubernetes: pods log in with the token of their service account.
+//! The Kubernetes auth method: pods log in with the token of their service account.
 //!
-//! Stored: the [`Settings`](config::Settings) of the mount and its roles.
+//! Storage: the mount's [`KubernetesAuthConfig`](config::KubernetesAuthConfig) and its roles.
 //!
 //! Invariants
-//! - The cluster itself says whether a token is valid and whose it is (TokenReview), at every login: a service account that was deleted is
-//!   out within [`review::REMEMBERED`]. What the token says of itself must be the same.
-//! - The role's names and namespaces are compared with what the cluster says.
+//! - At every login, the cluster's TokenReview API decides whether a token is valid and whose it is, so a deleted service account is rejected within [`review::CACHE_TTL`]. The token's own claims must name the same account.
+//! - The role's names and namespaces are compared with the account that the cluster confirms.
 
 use strongroom_kit::{Endpoints, delete, list, list_records, read, settings::UNSUPPORTED, write};
 

@@ -1,4 +1,4 @@
-//! What the Kubernetes API says: whose a token is (`authentication.k8s.io/v1`, TokenReview), and the labels and annotations of objects.
+//! Calls the Kubernetes API: TokenReview (`authentication.k8s.io/v1`) identifies a token's owner, and other requests read the labels and annotations of objects.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -15,7 +15,7 @@ use strongroom_kit::{
 };
 use zeroize::Zeroizing;
 
-/// Time for which an answer counts: a login may have to be decided several times.
+/// How long a response is cached, because one login may be executed several times.
 pub(super) const CACHE_TTL: Duration = Duration::from_secs(2);
 const CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: CACHE_TTL,
@@ -45,7 +45,7 @@ pub(super) struct KubernetesObjectMeta {
     pub(super) annotations: StringMap,
 }
 
-/// A cluster's API, and the token it is asked with.
+/// A cluster's API, and the bearer token for requests to it.
 pub(super) struct KubernetesAuthApi<'a> {
     pub(super) host: &'a str,
     pub(super) trust: ServerTrust,
@@ -73,7 +73,7 @@ struct TokenReviewUser {
     uid: String,
 }
 
-/// Why a request to the API has no result.
+/// Why a request to the API failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum KubernetesAuthApiError {
     #[error("the Kubernetes API responds with status {0}")]
@@ -83,7 +83,7 @@ pub(super) enum KubernetesAuthApiError {
 }
 
 impl KubernetesAuthApiError {
-    /// Whether the API refuses the bearer token, which may be the client's own.
+    /// Whether the API rejected the bearer token, which may be the client's own.
     pub(super) fn is_denied(&self) -> bool {
         matches!(self, Self::Status(401 | 403))
     }
@@ -104,7 +104,7 @@ impl KubernetesAuthApi<'_> {
         [scheme, host, path].concat()
     }
 
-    /// Names a question. What is secret in it cannot be got back.
+    /// The cache key of a request. It is a hash, so that the tokens in it cannot be recovered.
     fn cache_key(&self, request: &impl Serialize) -> String {
         let key_material = json!([self.host, self.trust.ca_pem, *self.bearer_token, request]);
         hex(&Sha256::digest(
@@ -112,7 +112,7 @@ impl KubernetesAuthApi<'_> {
         ))
     }
 
-    /// Whose `token` is, if it is valid for one of `audiences` (none: for the API itself).
+    /// Returns the service account of `token`, if the token is valid for one of `audiences`. Empty `audiences` means the API's own audience.
     pub(super) async fn review_token(
         &self,
         token: &str,
@@ -124,7 +124,11 @@ impl KubernetesAuthApi<'_> {
             } else {
                 json!({"token": token, "audiences": audiences})
             };
-            let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": spec});
+            let body = json!({
+                "apiVersion": "authentication.k8s.io/v1",
+                "kind": "TokenReview",
+                "spec": spec,
+            });
             let url = self.url("/apis/authentication.k8s.io/v1/tokenreviews");
             let body = body.to_string().into_bytes().into();
             let call = OutboundRequest::post(&url, &self.trust, "application/json", body);
@@ -136,6 +140,7 @@ impl KubernetesAuthApi<'_> {
                 serde_json::from_slice(&response.body).map_err(|_| status_error(&response))?;
             Ok(review.status.into_service_account(audiences))
         };
+
         let cache_key = self.cache_key(&(token, audiences));
         REVIEW_CACHE
             .get_or_fetch(&cache_key, CACHE_AGES, fetch)
@@ -170,7 +175,7 @@ impl KubernetesAuthApi<'_> {
 }
 
 impl TokenReviewStatus {
-    /// The service account, as `system:serviceaccount:NAMESPACE:NAME`. An API that does not know audiences says none: then it has not looked.
+    /// Parses the reviewed username, `system:serviceaccount:NAMESPACE:NAME`. One of the requested `audiences` must be confirmed: an API that does not support audiences returns none, and has not checked them.
     fn into_service_account(self, audiences: &[&str]) -> Option<KubernetesServiceAccount> {
         let is_confirmed = |requested: &&str| {
             self.audiences

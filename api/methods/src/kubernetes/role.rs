@@ -1,4 +1,4 @@
-//! Roles: which service accounts they are for, and what those get.
+//! Kubernetes roles: which service accounts can log in, and the settings of their tokens.
 
 use std::time::Duration;
 
@@ -60,24 +60,25 @@ impl StoredRecord for KubernetesAuthRoleRecord {
 }
 
 impl KubernetesAuthRole {
-    /// Finds what cannot be, in Vault's words.
+    /// Rejects invalid settings, with Vault's error messages.
     fn validate(&self) -> Result<(), Failure> {
-        let (names, namespaces) = (
-            &self.bound_service_account_names,
-            &self.bound_service_account_namespaces,
-        );
+        let names = &self.bound_service_account_names;
+        let namespaces = &self.bound_service_account_namespaces;
         let selector = &self.bound_service_account_namespace_selector;
         let mixes_wildcard = |patterns: &Vec<String>| {
             patterns.len() > 1 && patterns.iter().any(|pattern| pattern == "*")
         };
+
         let reason = if names.is_empty() {
             "\"bound_service_account_names\" can not be empty"
         } else if namespaces.is_empty() && selector.is_empty() {
-            "\"bound_service_account_namespaces\" can not be empty if \"bound_service_account_namespace_selector\" is not set"
+            "\"bound_service_account_namespaces\" can not be empty if \
+             \"bound_service_account_namespace_selector\" is not set"
         } else if mixes_wildcard(names) || mixes_wildcard(namespaces) {
             "can not mix \"*\" with values"
         } else if !selector.is_empty() && LabelSelector::parse(selector).is_none() {
-            "invalid \"bound_service_account_namespace_selector\" configured: expected matchLabels or matchExpressions in JSON or YAML, and no other key"
+            "invalid \"bound_service_account_namespace_selector\" configured: expected matchLabels \
+             or matchExpressions in JSON or YAML, and no other key"
         } else if !["serviceaccount_uid", "serviceaccount_name"]
             .contains(&self.alias_name_source.as_str())
         {
@@ -89,7 +90,7 @@ impl KubernetesAuthRole {
     }
 }
 
-/// The role of this name, in whatever case it is written.
+/// Finds a role by name, ignoring case.
 pub(super) async fn find_role(
     cx: Cx<'_>,
     name: &str,
@@ -126,9 +127,9 @@ pub(super) async fn write_role(
     let old = find_role(cx, &change.name).await?;
     let mut role = change.apply_to(old)?;
     role.policies.iter_mut().for_each(normalize_policies);
-    renamed!(change, role: policies token_policies, num_uses token_num_uses, ttl token_ttl, max_ttl token_max_ttl,
-        period token_period, bound_cidrs token_bound_cidrs);
-    // `null` must not map later logins to other entities.
+    renamed!(change, role: policies token_policies, num_uses token_num_uses, ttl token_ttl,
+        max_ttl token_max_ttl, period token_period, bound_cidrs token_bound_cidrs);
+    // `null` must not select the default, which could map later logins to other entities.
     let is_null = cx.request.fields.get("alias_name_source") == Some(&serde_json::Value::Null);
     if role.alias_name_source.is_empty() && !is_null {
         "serviceaccount_uid".clone_into(&mut role.alias_name_source);
@@ -137,6 +138,7 @@ pub(super) async fn write_role(
     if let Some(legacy_cidrs) = &mut role.bound_cidrs {
         legacy_cidrs.clone_from(&role.token_bound_cidrs);
     }
+
     let mount_max_ttl = cx.request.mount.max_lease_ttl;
     if role.token_period.0 > mount_max_ttl {
         let format_duration = |seconds| duration::format_go(Duration::from_secs(seconds));
@@ -153,6 +155,7 @@ pub(super) async fn write_role(
         !selector.is_empty() && !LabelSelector::is_strict_json(selector),
         cx.store.feature_level(),
     )?;
+
     let mut response = Response::default();
     if role.token_max_ttl.0 > mount_max_ttl {
         response = response.with_warning(

@@ -1,4 +1,4 @@
-//! Label selectors of Kubernetes: which namespaces a role is for.
+//! Kubernetes label selectors, with which a role selects namespaces.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -6,7 +6,7 @@ use strongroom_kit::fields::StringMap;
 
 use super::yaml;
 
-/// All of it must hold.
+/// A label selector. All of its labels and expressions must match.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct LabelSelector {
@@ -37,7 +37,7 @@ impl LabelSelector {
         serde_json::from_str::<Self>(text).is_ok()
     }
 
-    /// From JSON or YAML. One that says nothing would select everything, and is none.
+    /// Parses JSON or YAML. An empty selector is rejected, because it would select everything.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let strict = serde_json::from_str(text).ok();
         let selector: Self = strict.or_else(|| Self::from_yaml(text))?;
@@ -69,7 +69,7 @@ impl LabelSelector {
         serde_json::from_value(selector).ok()
     }
 
-    /// Whether something with these labels is meant.
+    /// Whether an object with these labels is selected.
     pub(super) fn matches(&self, labels: &StringMap) -> bool {
         let mut required_labels = self.match_labels.iter();
         required_labels.all(|(name, value)| labels.get(name) == Some(value))

@@ -1,7 +1,6 @@
 //! Reads the YAML of a label selector into JSON values.
 //!
-//! Every scalar but null is a string, as label values are. Aliases are refused and the depth is limited, so the result is no larger
-//! than the text; `YamlLoader` has neither bound.
+//! Every scalar except null becomes a string, as label values are strings. Aliases are rejected and the depth is limited, so the result is no larger than the text; `YamlLoader` has neither bound.
 
 use std::str::Chars;
 
@@ -13,7 +12,7 @@ use yaml_rust2::{
 
 const MAX_DEPTH: usize = 8;
 
-/// `None`: `text` is not exactly one document, or repeats a key.
+/// Returns `None` if `text` is not exactly one document, or repeats a key.
 pub(super) fn parse(text: &str) -> Option<Value> {
     let text = text.trim_start_matches('\u{feff}');
     let mut events = YamlEventReader(Parser::new_from_str(text));
@@ -37,7 +36,7 @@ impl YamlEventReader<'_> {
         (self.next()? == *event).then_some(())
     }
 
-    /// The value that begins with the event `first`.
+    /// Reads the value that starts with `first_event`.
     fn read_value(&mut self, first_event: Event, depth_left: usize) -> Option<Value> {
         let depth_left = depth_left.checked_sub(1)?;
         if let Event::Scalar(text, style, ..) = first_event {

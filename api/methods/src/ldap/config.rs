@@ -1,4 +1,4 @@
-//! Which directory it is, and how users and groups are found there.
+//! The mount's configuration: how to connect to the directory, and how to find users and groups in it.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ const DEFAULT_GROUP_FILTER: &str =
     "(|(memberUid={{.Username}})(member={{.UserDN}})(uniqueMember={{.UserDN}}))";
 
 const USE_ROTATE_ROOT_HINT: &str = "call config/rotate-root instead";
-/// Vault Enterprise's.
+/// Vault Enterprise's settings for automated rotation.
 pub(super) const UNSUPPORTED_ROTATION_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::ignored(
         "disable_automated_rotation",
@@ -143,7 +143,7 @@ impl StoredRecord for LdapAuthConfig {
 }
 
 impl LdapAuthConfig {
-    /// Those that are stored, or those of a new mount.
+    /// Loads the stored configuration, or returns the defaults of a new mount.
     pub(super) async fn load_or_default(cx: Cx<'_>) -> Result<Self, Failure> {
         Ok(cx.store.get("").await?.unwrap_or_else(|| Self {
             connection_timeout: Seconds(5),
@@ -162,7 +162,7 @@ impl LdapAuthConfig {
         }))
     }
 
-    /// A name as tokens and lockouts have it at every feature level.
+    /// The form of a name that tokens and lockouts use at every feature level.
     pub(super) fn legacy_folded_name(&self, name: &str) -> String {
         if self.case_sensitive_names {
             name.to_owned()
@@ -171,7 +171,7 @@ impl LdapAuthConfig {
         }
     }
 
-    /// A name for whatever folds it again.
+    /// The form of a name for consumers that fold its case again, such as the directory. A name whose lowercase form is ambiguous stays unchanged.
     pub(super) fn normalized_name(&self, name: &str) -> String {
         if self.case_sensitive_names {
             name.to_owned()
@@ -195,9 +195,12 @@ impl LdapAuthConfig {
         self.discoverdn || self.service_account().is_some()
     }
 
-    /// `binddn` and `bindpass`. As in Vault, neither counts without the other.
+    /// `binddn` and `bindpass`. As in Vault, each is ignored without the other.
     pub(super) fn service_account(&self) -> Option<(&str, &str)> {
-        let password = self.bindpass.as_ref().filter(|_| !self.binddn.is_empty())?;
+        if self.binddn.is_empty() {
+            return None;
+        }
+        let password = self.bindpass.as_ref()?;
         Some((&self.binddn, password.reveal()))
     }
 
@@ -233,7 +236,7 @@ impl LdapAuthConfig {
         Ok(Arc::new(verifier.map_err(|error| error.to_string())?))
     }
 
-    /// How TLS is spoken with the directory.
+    /// The TLS client configuration for connections to the directory.
     pub(super) fn tls_config(&self) -> Result<ClientConfig, String> {
         let allowed = self.tls_min_version.as_str()..=self.tls_max_version.as_str();
         let versions = [("tls12", &TLS12), ("tls13", &TLS13)].into_iter();
@@ -245,6 +248,7 @@ impl LdapAuthConfig {
             .map_err(|_| "'tls_max_version' must be at least tls12")?
             .dangerous()
             .with_custom_certificate_verifier(self.verifier()?);
+
         let Some(key) = &self.client_tls_key else {
             return Ok(builder.with_no_client_auth());
         };
@@ -256,7 +260,7 @@ impl LdapAuthConfig {
         Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))))
     }
 
-    /// Gives fields the spelling that Vault stores, and an empty field its default.
+    /// Converts fields to the form that Vault stores, and sets empty fields to their defaults.
     fn normalize(&mut self) {
         for secret in [&mut self.bindpass, &mut self.client_tls_key] {
             secret.take_if(|secret| secret.reveal().is_empty());
@@ -296,7 +300,8 @@ impl LdapAuthConfig {
     }
 
     fn validate(&self) -> Result<(), Failure> {
-        let (min, max) = (self.tls_min_version.as_str(), self.tls_max_version.as_str());
+        let min = self.tls_min_version.as_str();
+        let max = self.tls_max_version.as_str();
         require(TLS_VERSIONS.contains(&min), "invalid 'tls_min_version'")?;
         require(TLS_VERSIONS.contains(&max), "invalid 'tls_max_version'")?;
         require(
@@ -316,6 +321,7 @@ impl LdapAuthConfig {
             matches!(self.schema.as_str(), "" | "ad"),
             "invalid 'schema': expected openldap or ad",
         )?;
+
         self.urls().map_err(Failure::bad_request)?;
         self.rotation_urls().map_err(Failure::bad_request)?;
         if !self.certificate.is_empty() {
@@ -327,6 +333,7 @@ impl LdapAuthConfig {
         if !self.certificate.is_empty() || self.client_tls_key.is_some() {
             self.tls_config().map_err(Failure::BadRequest)?;
         }
+
         let user_filter = filter::fill_template(
             &self.userfilter,
             &[("UserAttr", "cn"), ("Username", "name")],
@@ -335,7 +342,7 @@ impl LdapAuthConfig {
             user_filter.as_deref().and_then(filter::parse).is_some(),
             "invalid 'userfilter'",
         )?;
-        // As in Vault, its syntax is looked at only when it is used.
+        // As in Vault, the syntax of `groupfilter` is checked only when it is used.
         let group_filter =
             filter::fill_template(&self.groupfilter, &[("UserDN", ""), ("Username", "")]);
         require(group_filter.is_some(), "invalid 'groupfilter'")
@@ -355,11 +362,18 @@ pub(super) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure>
         client_tls_key: None,
         ..LdapAuthConfig::load_or_default(cx).await?
     };
-    // Version 0.1.0 stored it as written.
+    // Version 0.1.0 stored `userattr` without converting it to lowercase.
     config.userattr.make_ascii_lowercase();
     let defaults = json!({
-        "disable_automated_rotation": false, "enable_samaccountname_login": false, "password_policy": "", "rotation_period": 0,
-        "rotation_policy": "", "rotation_schedule": "", "rotation_url": "", "rotation_window": 0, "schema": "openldap",
+        "disable_automated_rotation": false,
+        "enable_samaccountname_login": false,
+        "password_policy": "",
+        "rotation_period": 0,
+        "rotation_policy": "",
+        "rotation_schedule": "",
+        "rotation_url": "",
+        "rotation_window": 0,
+        "schema": "openldap",
         "use_pre111_group_cn_behavior": false,
     });
     with_defaults(&config, defaults)

@@ -1,9 +1,9 @@
 //! A connection to a directory, for one login.
 //!
 //! Invariants
-//! - Every request ends in time, and all requests together are bounded in time and in the size of their responses.
-//! - Where TLS is wanted nothing but StartTLS is sent without it. Nothing is read ahead, so nothing sent before TLS passes for sent under it.
-//! - Errors are for the log: they hold no name, and no text of the directory's.
+//! - Every request has a timeout, and a connection is limited in its lifetime and in the total size of its responses.
+//! - If TLS is configured, only StartTLS is sent without it. Nothing is read ahead, so data sent before the TLS handshake is never treated as protected by TLS.
+//! - Errors are for the log: they contain no username and no text from the directory.
 
 use std::{
     io::{Error, ErrorKind, Result},
@@ -27,7 +27,7 @@ use super::{
     message::{self, LdapEntry, LdapRequest, LdapResponse, LdapSearch, PagedResultsControl},
 };
 
-/// All responses on one connection, bytes: tens of thousands of groups.
+/// Limit for the total size of all responses on one connection. Enough for tens of thousands of groups.
 const MAX_TOTAL_RESPONSE_BYTES: usize = 16 << 20;
 const MAX_LIFETIME: Duration = Duration::from_secs(90);
 const UNBIND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,9 +46,9 @@ pub(super) struct LdapConnection {
     last_message_id: u32,
     request_timeout: Duration,
     deadline: Instant,
-    /// What is left of [`MAX_TOTAL_RESPONSE_BYTES`].
+    /// The remainder of [`MAX_TOTAL_RESPONSE_BYTES`].
     response_bytes_left: usize,
-    /// Whether TLS has been set up, where it is wanted.
+    /// Whether the connection is set up, including TLS if it is configured.
     is_ready: bool,
 }
 
@@ -56,20 +56,21 @@ pub(super) struct LdapConnection {
 struct LdapResult {
     result_code: i64,
     entries: Vec<LdapEntry>,
-    /// Empty: there is no further page.
+    /// Empty if there is no further page.
     page_cookie: Vec<u8>,
 }
 
 impl Drop for LdapConnection {
     /// Sends Unbind: directories log a connection that closes without it as an error.
     fn drop(&mut self) {
-        let Some(runtime) = Handle::try_current().ok().filter(|_| self.is_ready) else {
+        if !self.is_ready {
+            return;
+        }
+        let Ok(runtime) = Handle::try_current() else {
             return;
         };
-        let (mut stream, request) = (
-            self.take_stream(),
-            message::encode_unbind(self.last_message_id + 1),
-        );
+        let mut stream = self.take_stream();
+        let request = message::encode_unbind(self.last_message_id + 1);
         runtime.spawn(timeout(UNBIND_TIMEOUT, async move {
             stream.write_all(&request).await?;
             stream.shutdown().await
@@ -78,12 +79,12 @@ impl Drop for LdapConnection {
 }
 
 impl LdapConnection {
-    /// To the first server of `url` that can be reached.
+    /// Connects to the first reachable server in the configured `url`.
     pub(super) async fn open(config: &LdapAuthConfig) -> Result<Self> {
         Self::open_any(config.urls().map_err(Error::other)?, config).await
     }
 
-    /// To the first of `urls` that can be reached.
+    /// Connects to the first reachable server in `urls`.
     pub(super) async fn open_any(urls: Vec<Url>, config: &LdapAuthConfig) -> Result<Self> {
         let timeout_seconds = config
             .connection_timeout
@@ -111,6 +112,7 @@ impl LdapConnection {
         let port = url.port().unwrap_or(if is_tls { 636 } else { 389 });
         let stream = TcpStream::connect((host, port)).await?;
         stream.set_nodelay(true)?;
+
         let request_timeout =
             Duration::from_secs(config.request_timeout.or(u64::MAX).min(MAX_REQUEST_SECONDS));
         let mut connection = Self {
@@ -121,6 +123,7 @@ impl LdapConnection {
             response_bytes_left: MAX_TOTAL_RESPONSE_BYTES,
             is_ready: false,
         };
+
         if !is_tls && config.starttls {
             check_result_code(
                 "StartTLS",
@@ -137,6 +140,7 @@ impl LdapConnection {
             let plaintext_stream = connection.take_stream();
             connection.stream = Box::new(connector.connect(server_name, plaintext_stream).await?);
         }
+
         connection.is_ready = true;
         Ok(connection)
     }
@@ -145,7 +149,7 @@ impl LdapConnection {
         std::mem::replace(&mut self.stream, Box::new(tokio::io::empty()))
     }
 
-    /// Whether the directory takes the password. Both empty: anonymously.
+    /// Binds, and returns whether the directory accepted the password. The bind is anonymous if both arguments are empty, and is rejected without a request if only one is.
     pub(super) async fn bind(&mut self, dn: &str, password: &str) -> Result<bool> {
         if dn.is_empty() != password.is_empty() {
             return Ok(false);
@@ -155,7 +159,7 @@ impl LdapConnection {
             .await?
             .result_code
         {
-            // It has failed, is over a limit, wants TLS, is busy or unavailable: that says nothing of the user, as other codes may.
+            // The directory failed, exceeded a limit, requires TLS, or is busy or unavailable. Unlike other codes, these say nothing about the user.
             code @ (1..=3 | 8 | 11 | 13 | 51 | 52 | 80) => {
                 check_result_code("a bind", code).map(|()| false)
             }
@@ -163,7 +167,7 @@ impl LdapConnection {
         }
     }
 
-    /// Replaces the values of an attribute, and returns the result code. After an error it may have happened or not.
+    /// Replaces the values of an attribute, and returns the result code. After an error, the change may or may not have been applied.
     pub(super) async fn modify(&mut self, dn: &str, attribute: &str, value: &[u8]) -> Result<i64> {
         Ok(self
             .send_with_timeout(&LdapRequest::Modify {
@@ -175,14 +179,14 @@ impl LdapConnection {
             .result_code)
     }
 
-    /// All that is found, or an error: a group that is left out may have a policy that denies. `None`: the base does not exist.
-    /// With a `page_size` of 0 it is not paged.
+    /// Returns all matching entries or fails: an omitted group could have a policy that denies access. Returns `None` if the base does not exist. A `page_size` of 0 disables paging.
     pub(super) async fn search(
         &mut self,
         search: LdapSearch<'_>,
         page_size: u32,
     ) -> Result<Option<Vec<LdapEntry>>> {
-        let (mut entries, mut cookie) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut cookie = Vec::new();
         loop {
             let page = (page_size > 0).then_some(PagedResultsControl {
                 size: page_size,
@@ -191,7 +195,7 @@ impl LdapConnection {
             let result = self
                 .send_with_timeout(&LdapRequest::Search(search, page))
                 .await?;
-            // A referral for one entry: it is in another domain.
+            // A referral for a single entry means that the entry is in another domain.
             let is_missing = result.result_code == NO_SUCH_OBJECT
                 || (result.result_code == REFERRAL && !search.is_subtree);
             if is_missing && cookie.is_empty() {
@@ -204,13 +208,14 @@ impl LdapConnection {
                 break;
             }
         }
+
         for entry in &mut entries {
             self.fetch_remaining_ranges(entry).await?;
         }
         Ok(Some(entries))
     }
 
-    /// Fetches the values that Active Directory has left out of `entry`.
+    /// Fetches the values that Active Directory omitted from `entry`.
     async fn fetch_remaining_ranges(&mut self, entry: &mut LdapEntry) -> Result<()> {
         let malformed = || Error::other("the rest of a ranged attribute cannot be read");
         let mut missing = entry.resolve_ranges().ok_or_else(malformed)?;
@@ -242,6 +247,7 @@ impl LdapConnection {
             .write_all(&request.encode(self.last_message_id))
             .await?;
         self.stream.flush().await?;
+
         let mut entries = Vec::new();
         loop {
             let message = self.read_message(self.response_bytes_left).await?;
@@ -264,7 +270,7 @@ impl LdapConnection {
         }
     }
 
-    /// One message of at most `room` bytes.
+    /// Reads one BER-encoded message of at most `max_bytes`.
     async fn read_message(&mut self, max_bytes: usize) -> Result<Vec<u8>> {
         let [tag, first_length_byte] = self.stream.read_u16().await?.to_be_bytes();
         let mut message = vec![tag, first_length_byte];
@@ -277,6 +283,7 @@ impl LdapConnection {
             message.push(byte);
             length = length.saturating_mul(256).saturating_add(byte.into());
         }
+
         if length.saturating_add(message.len()) > max_bytes {
             return Err(Error::other("an LDAP response is too large"));
         }
@@ -287,7 +294,7 @@ impl LdapConnection {
     }
 }
 
-/// The error for a client. Anybody can log in, so the cause goes to the log.
+/// Reports an outage of the directory. Logins are unauthenticated, so the cause is only logged.
 pub(super) fn directory_unavailable(error: Error) -> Failure {
     tracing::warn!(%error, "the LDAP directory is unavailable");
     Failure::Away("ldap operation failed: the directory is unavailable".to_owned())

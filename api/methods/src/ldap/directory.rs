@@ -1,4 +1,4 @@
-//! What the directory says: which entry a name belongs to, whether the password is that entry's, and its groups.
+//! Queries the directory about a user: finds the entry for a name, verifies its password, and fetches its groups.
 
 use std::{
     collections::BTreeSet,
@@ -17,7 +17,16 @@ use super::{
 const USER_PRINCIPAL_NAME: &str = "userPrincipalName";
 const SAM_ACCOUNT_NAME: &str = "sAMAccountName";
 
-/// The directory, asked about one name.
+/// Which entries a user search covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SearchScope {
+    /// Only the entry at the base DN.
+    Base,
+    /// The base DN and all entries below it.
+    Subtree,
+}
+
+/// A connection to the directory for the lookup of one username.
 pub(super) struct LdapUserLookup<'a> {
     connection: LdapConnection,
     config: &'a LdapAuthConfig,
@@ -45,23 +54,32 @@ impl<'a> LdapUserLookup<'a> {
         } = self.config;
         let Some(principal) = self.user_principal_name() else {
             return self
-                .search_user(userdn, true, (userattr, self.username))
+                .search_user(userdn, SearchScope::Subtree, (userattr, self.username))
                 .await;
         };
         let by_principal = self
-            .search_user(userdn, true, (USER_PRINCIPAL_NAME, &principal))
+            .search_user(
+                userdn,
+                SearchScope::Subtree,
+                (USER_PRINCIPAL_NAME, &principal),
+            )
             .await?;
+
         if !self.config.enable_samaccountname_login {
             return Ok(by_principal);
         }
-        // Also if the first has found the user: as many round trips for everybody. As in Active Directory, a principal wins.
+        // Search even if the user was found, so that the number of round trips is the same for every name. As in Active Directory, a match by principal name wins.
         let by_account_name = self
-            .search_user(userdn, true, (SAM_ACCOUNT_NAME, self.username))
+            .search_user(
+                userdn,
+                SearchScope::Subtree,
+                (SAM_ACCOUNT_NAME, self.username),
+            )
             .await?;
         Ok(by_principal.or(by_account_name))
     }
 
-    /// As [`LdapUserLookup::discover_user`], but continues with the spelling `other` if only that finds an entry.
+    /// Like [`LdapUserLookup::discover_user`], but switches to `fallback_name` if only that spelling finds an entry.
     pub(super) async fn discover_user_with_fallback(
         &mut self,
         fallback_name: &'a str,
@@ -71,7 +89,7 @@ impl<'a> LdapUserLookup<'a> {
         if fallback_name == first_name {
             return Ok(by_first);
         }
-        // Also if the first has found the user: as many round trips for everybody.
+        // Search even if the user was found, so that the number of round trips is the same for every name.
         self.username = fallback_name;
         let by_fallback = self.discover_user().await?;
         if by_first.is_some() || by_fallback.is_none() {
@@ -85,7 +103,7 @@ impl<'a> LdapUserLookup<'a> {
         self.username
     }
 
-    /// Whether the password is the user's. `found` is from [`LdapUserLookup::discover_user`].
+    /// Binds as the user, and returns whether the password is correct. `discovered` is the result of [`LdapUserLookup::discover_user`].
     pub(super) async fn bind_user(
         &mut self,
         discovered: Option<&LdapEntry>,
@@ -95,7 +113,7 @@ impl<'a> LdapUserLookup<'a> {
             return self.connection.bind(&entry.dn, password).await;
         }
         if self.config.can_search_users() {
-            // As many round trips as for somebody who exists.
+            // Bind anyway, so that an unknown name takes as many round trips as an existing user.
             let dummy_dn = format!("cn=no such user,{}", self.config.userdn);
             self.connection.bind(&dummy_dn, "none").await?;
             return Ok(false);
@@ -104,8 +122,7 @@ impl<'a> LdapUserLookup<'a> {
         self.connection.bind(&bind_name, password).await
     }
 
-    /// The entry of whom [`LdapUserLookup::bind_user`] has accepted without one. `userfilter` holds here too, and must find the very entry that
-    /// was bound. An entry that the user may not read is `None`: that is no outage, and an error would confirm the password.
+    /// Reads the entry of a user whom [`LdapUserLookup::bind_user`] accepted without a discovered entry. `userfilter` applies here too, and must find the same entry that was bound. An entry that the user may not read is `None`: that is not an outage, and an error would confirm the password.
     pub(super) async fn read_bound_user(&mut self, password: &str) -> Result<Option<LdapEntry>> {
         match self.find_bound_user(password).await {
             Err(error)
@@ -114,7 +131,10 @@ impl<'a> LdapUserLookup<'a> {
                     ErrorKind::NotFound | ErrorKind::PermissionDenied
                 ) =>
             {
-                tracing::warn!(%error, "an LDAP user cannot read their own entry; the login counts as failed");
+                tracing::warn!(
+                    %error,
+                    "an LDAP user cannot read their own entry; the login counts as failed"
+                );
                 Ok(None)
             }
             outcome => outcome,
@@ -127,17 +147,26 @@ impl<'a> LdapUserLookup<'a> {
         } = self.config;
         let Some(principal) = self.user_principal_name() else {
             return self
-                .search_user(&self.user_dn(), false, (userattr, self.username))
+                .search_user(
+                    &self.user_dn(),
+                    SearchScope::Base,
+                    (userattr, self.username),
+                )
                 .await;
         };
         let by_principal = self
-            .search_user(userdn, true, (USER_PRINCIPAL_NAME, &principal))
+            .search_user(
+                userdn,
+                SearchScope::Subtree,
+                (USER_PRINCIPAL_NAME, &principal),
+            )
             .await?;
         if let Some(entry) =
             by_principal.filter(|entry| has_value(entry, USER_PRINCIPAL_NAME, &principal))
         {
             return Ok(Some(entry));
         }
+
         // A filter such as `(sAMAccountName={{.Username}})` needs the name without the domain.
         let by_account_name = self.config.enable_samaccountname_login;
         let attribute = if by_account_name {
@@ -146,18 +175,19 @@ impl<'a> LdapUserLookup<'a> {
             userattr
         };
         let Some(entry) = self
-            .search_user(userdn, true, (attribute, self.username))
+            .search_user(userdn, SearchScope::Subtree, (attribute, self.username))
             .await?
         else {
             return Ok(None);
         };
-        // The principal that was bound may be somebody else's, so the password must fit this entry too.
+
+        // The bound principal may belong to another user, so the password must be valid for this entry too.
         let is_bound = has_value(&entry, USER_PRINCIPAL_NAME, &principal)
             || (self.is_account_name(&entry) && self.connection.bind(&entry.dn, password).await?);
         Ok(is_bound.then_some(entry))
     }
 
-    /// Whether the name counts as the `sAMAccountName` of `user`.
+    /// Whether the username is accepted as the `sAMAccountName` of `user`.
     fn is_account_name(&self, user: &LdapEntry) -> bool {
         let config = self.config;
         config.enable_samaccountname_login
@@ -165,8 +195,7 @@ impl<'a> LdapUserLookup<'a> {
             && has_value(user, SAM_ACCOUNT_NAME, self.username)
     }
 
-    /// What `user` is called, whichever of their names was typed: the one value of `userattr`, or the principal without `upndomain`.
-    /// A user whose principal is in another domain goes by the `sAMAccountName` that they log in with.
+    /// The one name of `user`, whichever of their names was typed: the single value of `userattr`, or the principal name without `upndomain`. For a user whose principal is in another domain, it is the `sAMAccountName` that they log in with.
     pub(super) fn canonical_name(&self, user: &LdapEntry) -> String {
         self.config
             .legacy_folded_name(&self.unfolded_canonical_name(user))
@@ -237,11 +266,11 @@ impl<'a> LdapUserLookup<'a> {
         (!domain.is_empty()).then(|| format!("{}@{domain}", self.username))
     }
 
-    /// The only entry that `userfilter` finds with this `{{.UserAttr}}` and `{{.Username}}`, if it has that name, apart from case.
+    /// Searches with `userfilter`, using `attribute` for `{{.UserAttr}}` and `name` for `{{.Username}}`. Returns the entry only if it is the single result and has that name, ignoring case.
     async fn search_user(
         &mut self,
         base: &str,
-        is_subtree: bool,
+        scope: SearchScope,
         (attribute, name): (&str, &str),
     ) -> Result<Option<LdapEntry>> {
         let LdapAuthConfig {
@@ -250,14 +279,17 @@ impl<'a> LdapUserLookup<'a> {
             ..
         } = self.config;
         // A filter without the name only restricts who may log in.
-        let template = match userfilter.contains(".Username") {
-            true => userfilter.clone(),
-            false => ["(&({{.UserAttr}}={{.Username}})", userfilter, ")"].concat(),
+        let template = if userfilter.contains(".Username") {
+            userfilter.clone()
+        } else {
+            ["(&({{.UserAttr}}={{.Username}})", userfilter, ")"].concat()
         };
         let filter_for =
             |name| filter::from_template(&template, &[("UserAttr", attribute), ("Username", name)]);
-        let (filter, empty_name_filter) = (filter_for(name)?, filter_for("")?);
-        // The comparisons that the name is part of.
+        let filter = filter_for(name)?;
+        let empty_name_filter = filter_for("")?;
+
+        // The comparisons that contain the name are those that change with it.
         let pairs = filter.equalities.iter().zip(&empty_name_filter.equalities);
         let name_equalities: Vec<_> = pairs
             .filter_map(|(with_name, without_name)| {
@@ -272,9 +304,10 @@ impl<'a> LdapUserLookup<'a> {
         if !self.config.upndomain.is_empty() {
             requested_attributes.extend([USER_PRINCIPAL_NAME, SAM_ACCOUNT_NAME]);
         }
+
         let search = LdapSearch {
             base,
-            is_subtree,
+            is_subtree: scope == SearchScope::Subtree,
             deref_aliases: self.config.deref_aliases().unwrap_or_default(),
             filter: &filter.encoded,
             attributes: &Vec::from_iter(requested_attributes),
@@ -286,8 +319,10 @@ impl<'a> LdapUserLookup<'a> {
                 "userdn or the user's entry does not exist, or is not visible",
             )
         })?;
-        let single_entry = entries.pop().filter(|_| entries.is_empty());
-        Ok(single_entry.filter(|entry| {
+        if entries.len() != 1 {
+            return Ok(None);
+        }
+        Ok(entries.pop().filter(|entry| {
             name_equalities
                 .iter()
                 .any(|(attribute, value)| has_value(entry, attribute, value))

@@ -1,18 +1,18 @@
-//! Distinguished names as text: RFC 4514.
+//! Escapes and parses distinguished names in their string form (RFC 4514).
 
-/// `value` as it can stand in a DN.
+/// Escapes `value` for use in a DN.
 pub(super) fn escape(value: &str) -> String {
     super::filter::escape(value, "\0 \"#+,;<=>\\")
 }
 
-/// The first `cn` in a DN; `None` if it has none, or is no DN.
+/// The first `cn` in a DN, or `None` if it has none or is not a DN.
 pub(super) fn common_name(dn: &str) -> Option<String> {
     first_value(dn, |attribute_type| {
         attribute_type.eq_ignore_ascii_case(b"cn")
     })
 }
 
-/// The value of the first attribute in a DN whose type `is_wanted`.
+/// The value of the first attribute in a DN whose type satisfies `matches_type`.
 pub(super) fn first_value(dn: &str, matches_type: fn(&[u8]) -> bool) -> Option<String> {
     let mut bytes = dn.bytes();
     loop {

@@ -1,4 +1,6 @@
-//! Search filters: from an operator's template to the text of RFC 4515, and from that to the bytes of RFC 4511, section 4.5.1.
+//! Fills an operator's filter template, parses the resulting text (RFC 4515) and encodes it for a search request (RFC 4511, section 4.5.1).
+//!
+//! The context tags of a `Filter` are: 0 and, 1 or, 2 not, 3 equality, 4 substrings, 5 greater or equal, 6 less or equal, 7 present, 8 approximate and 9 extensible match.
 
 use std::io;
 
@@ -6,14 +8,14 @@ use yasna::{DERWriter, Tag, construct_der};
 
 const MAX_DEPTH: usize = 32;
 
-/// A filter that can be sent.
+/// An encoded search filter.
 pub(super) struct LdapFilter {
     pub(super) encoded: Vec<u8>,
-    /// The attributes that it compares for equality, and with what.
+    /// The attribute and value of each equality comparison.
     pub(super) equalities: Vec<(String, String)>,
 }
 
-/// Puts values, escaped, where `template` says `{{.Name}}`; `None` if it says anything else in braces.
+/// Replaces each `{{.Name}}` in `template` with its escaped value. Returns `None` if the braces contain anything else.
 pub(super) fn fill_template(template: &str, values: &[(&str, &str)]) -> Option<String> {
     let mut parts = template.split("{{");
     let mut text = parts.next()?.to_owned();
@@ -27,13 +29,13 @@ pub(super) fn fill_template(template: &str, values: &[(&str, &str)]) -> Option<S
     Some(text)
 }
 
-/// The filter that `template` gives with these values.
+/// Fills `template` with `values` and parses the result.
 pub(super) fn from_template(template: &str, values: &[(&str, &str)]) -> io::Result<LdapFilter> {
     let filter = fill_template(template, values).as_deref().and_then(parse);
     filter.ok_or_else(|| io::Error::other("userfilter or groupfilter is not a valid LDAP filter"))
 }
 
-/// With `\XX` for each of the `special` ASCII characters.
+/// Replaces each of the `special` ASCII characters with `\XX`.
 pub(super) fn escape(value: &str, special: &str) -> String {
     let escape_char = |character: char| {
         if special.contains(character) {
@@ -45,7 +47,7 @@ pub(super) fn escape(value: &str, special: &str) -> String {
     value.chars().map(escape_char).collect()
 }
 
-/// A name or an OID, perhaps with options.
+/// Whether `text` is an attribute name or OID, possibly with options.
 pub(super) fn is_attribute(text: &str) -> bool {
     !text.is_empty()
         && text
@@ -53,7 +55,7 @@ pub(super) fn is_attribute(text: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"-.;_".contains(&byte))
 }
 
-/// `None`: it is not exactly one filter.
+/// Returns `None` unless `text` is exactly one filter.
 pub(super) fn parse(text: &str) -> Option<LdapFilter> {
     let mut parser = LdapFilterParser {
         rest: text.trim(),
@@ -91,6 +93,7 @@ impl LdapFilterParser<'_> {
                 return self.parse_item(item);
             }
         };
+
         self.rest = inside.get(1..)?.trim_start();
         let mut parts = vec![self.parse_filter(depth.checked_sub(1)?)?];
         while tag != 2 && self.rest.starts_with('(') {
@@ -105,6 +108,7 @@ impl LdapFilterParser<'_> {
         if let Some(left) = left.strip_suffix(':') {
             return encode_extensible_match(left, value);
         }
+
         let mut operators = [('>', 5), ('<', 6), ('~', 8)].into_iter();
         let comparison =
             operators.find_map(|(operator, tag)| Some((left.strip_suffix(operator)?, tag)));
@@ -112,6 +116,7 @@ impl LdapFilterParser<'_> {
         if !is_attribute(name) {
             return None;
         }
+
         let octet_string = |bytes: &[u8]| construct_der(|out| out.write_bytes(bytes));
         if comparison.is_none() {
             if value == "*" {
@@ -144,6 +149,7 @@ fn encode_substrings(value: &str) -> Option<Vec<u8>> {
         .enumerate()
         .filter(|(_, part)| !part.is_empty())
     {
+        // The tags are: 0 initial, 1 any, 2 final.
         let tag = match index {
             0 => 0,
             _ if index < last => 1,
@@ -163,6 +169,8 @@ fn encode_extensible_match(left: &str, value: &str) -> Option<Vec<u8>> {
         [name, "dn", rule] => (name, true, rule),
         _ => return None,
     };
+
+    // The tags are: 1 matchingRule, 2 type, 3 matchValue, 4 dnAttributes.
     let tagged_names = [(1, rule), (2, name)]
         .into_iter()
         .filter(|(_, text)| !text.is_empty());
@@ -170,8 +178,13 @@ fn encode_extensible_match(left: &str, value: &str) -> Option<Vec<u8>> {
         .map(|(tag, text)| encode_primitive(tag, text.as_bytes()))
         .collect();
     parts.push(encode_primitive(3, &unescape(value)?));
-    parts.extend(in_dn.then(|| encode_primitive(4, &[0xff])));
-    is_attribute(&[name, rule].concat()).then(|| encode_constructed(9, &parts))
+    if in_dn {
+        parts.push(encode_primitive(4, &[0xff]));
+    }
+    if !is_attribute(&[name, rule].concat()) {
+        return None;
+    }
+    Some(encode_constructed(9, &parts))
 }
 
 fn unescape(value: &str) -> Option<Vec<u8>> {

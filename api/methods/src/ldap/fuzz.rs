@@ -57,7 +57,7 @@ fn response_seeds() -> Vec<Vec<u8>> {
     vec![done, entry, reference, page.concat()]
 }
 
-/// A message that is cut short is rejected.
+/// Checks that an accepted message is rejected once it is truncated.
 fn fuzz_response(input: &[u8]) -> bool {
     let Ok((_, response)) = message::decode(input) else {
         return false;
@@ -80,7 +80,7 @@ fn filter_seeds() -> Vec<Vec<u8>> {
     filters.map(Vec::from).into()
 }
 
-/// A filter gives a well-formed request.
+/// Checks that every accepted filter encodes to a well-formed request.
 fn fuzz_search_filter(input: &[u8]) -> bool {
     let template = str::from_utf8(input).ok();
     let text = template.and_then(|template| filter::fill_template(template, &[("N", "*)(a=\\")]));
@@ -103,7 +103,7 @@ fn fuzz_search_filter(input: &[u8]) -> bool {
     true
 }
 
-/// Any name stays one value in a filter and in a DN.
+/// Checks that any name stays a single value in a filter and in a DN.
 fn fuzz_name(input: &[u8]) -> bool {
     let Some(name) = str::from_utf8(input).ok().filter(|name| !name.is_empty()) else {
         return false;

@@ -1,4 +1,4 @@
-//! A user's groups in the directory: by `groupfilter`, or by Active Directory's `tokenGroups`.
+//! Finds a user's groups in the directory, with `groupfilter` or with Active Directory's `tokenGroups`.
 
 use std::{
     collections::BTreeSet,
@@ -16,7 +16,7 @@ const TOKEN_GROUPS: &str = "tokenGroups";
 /// Requests no attributes: RFC 4511, section 4.5.1.8.
 const NO_ATTRIBUTES: &str = "1.1";
 
-/// The groups that `groupfilter` finds for `user`, who is called `name`.
+/// The groups that `groupfilter` finds for `user`, with `name` as `{{.Username}}`.
 pub(super) async fn search_by_filter(
     connection: &mut LdapConnection,
     config: &LdapAuthConfig,
@@ -39,6 +39,7 @@ pub(super) async fn search_by_filter(
     let entries = connection
         .search(search, page_size.try_into().unwrap_or_default())
         .await?;
+
     let mut groups = BTreeSet::new();
     let Some(entries) = entries else {
         tracing::warn!(
@@ -48,11 +49,11 @@ pub(super) async fn search_by_filter(
     };
     for entry in entries {
         let mut values = entry.values(groupattr);
-        // With `memberOf` the user is what is found, and their own name is no group's.
+        // With `memberOf`, the search finds the user's own entry, whose DN is not a group.
         if values.is_empty() && entry.dn != user.dn {
             values.push(&entry.dn);
         } else if groupattr.eq_ignore_ascii_case("cn") {
-            // A group that somebody has called `cn=admins` is not `admins`.
+            // A `cn` is not parsed as a DN: a group named `cn=admins` must not become `admins`.
             groups.extend(values.drain(..).map(str::to_owned));
         }
         groups.extend(values.into_iter().map(|value| group_name(config, value)));
@@ -72,6 +73,7 @@ pub(super) async fn search_by_token_groups(
     let user_entry = user_entry.unwrap_or_default().pop();
     let user_entry =
         user_entry.ok_or_else(|| Error::other("the user's tokenGroups cannot be read"))?;
+
     let mut groups = BTreeSet::new();
     for sid in user_entry.raw_values(TOKEN_GROUPS) {
         let sid =
@@ -92,14 +94,15 @@ pub(super) async fn search_by_token_groups(
 
 /// The common name if `value` is a DN with one, or else `value`.
 fn group_name(config: &LdapAuthConfig, value: &str) -> String {
-    let name = match config.use_pre111_group_cn_behavior {
-        true => dn::first_value(value, |attribute_type| attribute_type == b"CN"),
-        false => dn::common_name(value),
+    let name = if config.use_pre111_group_cn_behavior {
+        dn::first_value(value, |attribute_type| attribute_type == b"CN")
+    } else {
+        dn::common_name(value)
     };
     name.unwrap_or_else(|| value.to_owned())
 }
 
-/// A binary SID as `S-1-5-21-…`. Source: MS-DTYP, section 2.4.2.
+/// Formats a binary SID as `S-1-5-21-…` (MS-DTYP, section 2.4.2).
 fn format_sid(sid: &[u8]) -> Option<String> {
     let (&[revision, count, a, b, c, d, e, f], rest) = sid.split_first_chunk()?;
     let (sub_authorities, []) = rest.as_chunks::<4>() else {

@@ -1,4 +1,4 @@
-//! Logins, and renewals of their tokens.
+//! LDAP login and token renewal.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,7 @@ use crate::{
 };
 
 const INVALID_CREDENTIALS_MESSAGE: &str = "ldap operation failed: failed to bind as user";
-/// Bytes. A directory may hang up on a large bind, which would show that the user exists.
+/// A directory may close the connection on a large bind, which would reveal that the user exists.
 const MAX_PASSWORD_BYTES: usize = 1024;
 
 /// Credentials for an LDAP login.
@@ -40,7 +40,7 @@ pub(super) struct LdapLoginRequest {
     password: Secret,
 }
 
-/// Somebody has logged in under this name. Where users cannot be searched for, only this tells them from names that clients invent.
+/// Marks a name that has logged in before. If users cannot be searched for, only this distinguishes them from names that clients invent.
 #[derive(Serialize, Deserialize)]
 struct KnownLdapUser {}
 
@@ -58,17 +58,17 @@ pub(super) async fn login(
     if !addresses::allows(&config.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
-    let (typed_name, name) = (
-        config.normalized_name(&name),
-        config.legacy_folded_name(&name),
-    );
+
+    let typed_name = config.normalized_name(&name);
+    let name = config.legacy_folded_name(&name);
     require(is_valid_username(&name), INVALID_CREDENTIALS_MESSAGE)?;
     // To a directory written in C, a password that begins with NUL may be an empty one.
     require(
         password.len() <= MAX_PASSWORD_BYTES && !password.contains('\0'),
         INVALID_CREDENTIALS_MESSAGE,
     )?;
-    // Directories differ in how they lower `İ` and a final `Σ`, so those are sent as typed. Version 0.2.0 searched for `name`.
+
+    // Directories differ in how they lowercase `İ` and a final `Σ`, so those are sent as typed. Version 0.2.0 searched for `name`, so that is the fallback.
     let mut directory = LdapUserLookup::open(&config, &typed_name)
         .await
         .map_err(directory_unavailable)?;
@@ -83,6 +83,7 @@ pub(super) async fn login(
         is_valid_username(&canonical_name),
         INVALID_CREDENTIALS_MESSAGE,
     )?;
+
     let lockout_name = if discovered.is_some() {
         canonical_name.legacy_case()
     } else {
@@ -97,6 +98,7 @@ pub(super) async fn login(
             .await?
             .is_some();
     let attempt = LockoutAttempt::begin(cx, &lockout_name, is_known_user).await?;
+
     let is_password_valid = directory
         .bind_user(discovered.as_ref(), password)
         .await
@@ -104,8 +106,7 @@ pub(super) async fn login(
     let user = match discovered {
         _ if !is_password_valid => None,
         Some(user) => Some(user),
-        // `None` counts as a wrong password. The directory also accepts other spellings of a name, each with a count of its own, so
-        // anything else would let a client guess without limit.
+        // `None` counts as a wrong password. The directory also accepts other spellings of a name, each with its own failure count, so any other result would let a client guess without limit.
         None => directory
             .read_bound_user(password)
             .await
@@ -113,11 +114,12 @@ pub(super) async fn login(
     };
     let Some(user) = user else {
         attempt.record_failure(cx)?;
-        // Before the next guess has its turn.
+        // Commit the failure before the login lock admits the next guess.
         cx.store.commit_now().await?;
         return Ok(Err(Failure::bad_request(INVALID_CREDENTIALS_MESSAGE)));
     };
     drop(lockout_guard);
+
     let groups = directory
         .fetch_groups(&user)
         .await
@@ -135,9 +137,10 @@ pub(super) async fn login(
         // Only this form finds both an imported alias and one of version 0.2.0.
         alias.name.clone_from(&typed_name);
     }
-    // Renewals search for it.
+    // Renewals search for the spelling that found the user.
     let spelling = directory.username().to_owned();
     grant.internal.insert("name".to_owned(), spelling);
+
     attempt.record_success(cx);
     if !is_known_user {
         cx.store.put(&lockout_name, &KnownLdapUser {})?;
@@ -145,20 +148,21 @@ pub(super) async fn login(
     Ok(Ok(grant))
 }
 
-/// Whether failures can be counted under it.
+/// Whether `name` is valid as the key under which failed logins are counted.
 fn is_valid_username(name: &str) -> bool {
     mappings::is_storable_name(name) && !name.contains('/') && !name.starts_with('~')
 }
 
-/// What a login has kept.
+/// The data that a login stores with its token for renewals.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct LdapRenewalData {
+    /// The spelling of the username that found the user in the directory.
     name: String,
-    /// A hash of the user's DN, groups and policies. For an imported token, whose DN is not known, `policies:` and its policies.
+    /// A fingerprint that must be unchanged at renewal: the hash of the user's DN, groups and policies. For an imported token, whose DN is not known, it is `policies:` followed by the token's policies.
     standing: String,
 }
 
-/// A token lives on while `userfilter` finds the same user, in the same groups, with the same policies.
+/// Renews a token if `userfilter` still finds the same user, in the same groups and with the same policies.
 pub(super) async fn renew(
     cx: Cx<'_>,
     LdapRenewalData {
@@ -171,6 +175,7 @@ pub(super) async fn renew(
         config.can_search_users(),
         "without binddn or discoverdn the user cannot be checked; log in again",
     )?;
+
     let mut directory = LdapUserLookup::open(&config, &name)
         .await
         .map_err(directory_unavailable)?;
@@ -186,6 +191,7 @@ pub(super) async fn renew(
             group_aliases: Some(Vec::new()),
         });
     };
+
     let groups = directory
         .fetch_groups(&user)
         .await
@@ -210,7 +216,7 @@ async fn load_config(cx: Cx<'_>) -> Result<LdapAuthConfig, Failure> {
     Ok(config)
 }
 
-/// `name` is what was typed, `own_name` what the directory calls the user.
+/// Builds the grant from the directory's groups and the local mappings. `name` is the name given at login, and `canonical_name` is the user's name in the directory.
 async fn build_grant(
     cx: Cx<'_>,
     config: &LdapAuthConfig,
@@ -227,6 +233,7 @@ async fn build_grant(
             ));
         }
     };
+
     let user_mapping: LdapUserMapping = mappings::find_mapping(cx, config, canonical_name)
         .await?
         .unwrap_or_default();
@@ -237,6 +244,7 @@ async fn build_grant(
             .map(|group| group.trim().to_owned()),
     );
     groups.remove("");
+
     let mut token = config.token_settings();
     token.policies.extend(user_mapping.policies);
     for group in &groups {
@@ -245,6 +253,7 @@ async fn build_grant(
             .unwrap_or_default();
         token.policies.extend(group.policies);
     }
+
     let fingerprint = json!([user.dn, groups, policies_as_text(&token.policies)]);
     let fingerprint = hex::encode(Sha256::digest(fingerprint.to_string()));
     Ok(LoginGrant {

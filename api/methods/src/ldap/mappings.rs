@@ -1,4 +1,4 @@
-//! Local settings for the directory's groups and users.
+//! Local mappings of the directory's groups and users to policies and additional groups.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,6 @@ use strongroom_kit::{
 use super::config::LdapAuthConfig;
 use crate::check::require;
 
-/// Longest name, bytes.
 const MAX_NAME_BYTES: usize = 256;
 
 /// The policy mapping of an LDAP group.
@@ -41,7 +40,7 @@ impl StoredRecord for LdapUserMapping {
     const FOLDER: &str = "user";
 }
 
-/// Whether something can be stored under it.
+/// Whether `name` is valid as a storage key.
 pub(super) fn is_storable_name(name: &str) -> bool {
     name.len() <= MAX_NAME_BYTES
         && !name.contains(char::is_control)
@@ -80,7 +79,7 @@ async fn storage_key<T: StoredRecord>(cx: Cx<'_>, name: &str) -> Result<String, 
     Ok(name)
 }
 
-/// Whole names, those with slashes too.
+/// Lists full names, including those that contain slashes.
 pub(super) async fn list_mappings<T: StoredRecord>(
     cx: Cx<'_>,
     (): (),

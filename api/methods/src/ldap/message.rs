@@ -1,6 +1,6 @@
-//! The few messages of RFC 4511 that are needed: bind, unbind, search (paged as in RFC 2696), modify, StartTLS, and their responses.
+//! Encodes and decodes the RFC 4511 messages that are needed: bind, unbind, search (paged as in RFC 2696), modify, StartTLS, and their responses.
 //!
-//! The crate `ldap3` was rejected: it panics on malformed answers, and does not bound their size.
+//! The crate `ldap3` is not used because it panics on malformed responses and does not limit their size.
 
 use strongroom_kit::ZeroizingVec;
 use yasna::{ASN1Result, BERReader, BERReaderSeq, DERWriterSeq, Tag};
@@ -25,7 +25,7 @@ pub(super) enum LdapRequest<'a> {
     StartTls,
 }
 
-/// Asks for one page of a search.
+/// Requests one page of a search.
 pub(super) struct PagedResultsControl<'a> {
     pub(super) size: u32,
     /// From the previous page; empty for the first.
@@ -35,7 +35,7 @@ pub(super) struct PagedResultsControl<'a> {
 #[derive(Clone, Copy)]
 pub(super) struct LdapSearch<'a> {
     pub(super) base: &'a str,
-    /// The whole subtree, or else `base` alone.
+    /// Searches the whole subtree instead of only `base`.
     pub(super) is_subtree: bool,
     pub(super) deref_aliases: i64,
     pub(super) filter: &'a [u8],
@@ -56,7 +56,7 @@ impl<'a> LdapSearch<'a> {
 }
 
 impl LdapRequest<'_> {
-    /// Its own tag, and that of the response which ends it.
+    /// The request's tag, and the tag of the response that completes it.
     pub(super) fn tags(&self) -> (Tag, Tag) {
         let (request, response) = match self {
             Self::Bind { .. } => (0, 1),
@@ -118,7 +118,7 @@ impl LdapRequest<'_> {
                 out.next().write_bytes(search.base.as_bytes());
                 out.next().write_enum(if search.is_subtree { 2 } else { 0 });
                 out.next().write_enum(search.deref_aliases);
-                // Size and time are limited on our side; values are wanted.
+                // No `sizeLimit` or `timeLimit`, since the connection enforces both, and not `typesOnly`.
                 out.next().write_u8(0);
                 out.next().write_u8(0);
                 out.next().write_bool(false);
@@ -134,7 +134,7 @@ impl LdapRequest<'_> {
 }
 
 impl PagedResultsControl<'_> {
-    /// It is not critical: a directory without paging returns all entries at once.
+    /// Writes the control as not critical, so a directory without paging returns all entries at once.
     fn write_control(&self, out: &mut DERWriterSeq<'_>) {
         out.next().write_bytes(PAGED_RESULTS_OID);
         out.next().write_bytes(&yasna::construct_der(|out| {
@@ -159,9 +159,9 @@ pub(super) fn encode_unbind(message_id: u32) -> Vec<u8> {
 
 pub(super) enum LdapResponse {
     Entry(LdapEntry),
-    /// Names another server.
+    /// A reference to another server.
     Reference,
-    /// Of which operation, its result code, and the cookie for the next page if there is one.
+    /// The final response: its tag, its result code, and the cookie for the next page, which is empty if there is none.
     Done(Tag, i64, Vec<u8>),
 }
 
@@ -182,7 +182,7 @@ impl LdapEntry {
             .collect()
     }
 
-    /// The values of an attribute that are text.
+    /// The values of an attribute that are valid UTF-8.
     pub(super) fn values(&self, attribute: &str) -> Vec<&str> {
         let values = self.raw_values(attribute).into_iter();
         values
@@ -190,8 +190,7 @@ impl LdapEntry {
             .collect()
     }
 
-    /// Active Directory returns many values in parts, as `memberOf;range=0-1499`. Files those under the attribute's plain name, and
-    /// returns the descriptions that request the rest. `None`: a range is malformed.
+    /// Handles the ranges in which Active Directory returns many values, such as `memberOf;range=0-1499`. Renames them to the attribute's plain name, and returns the attribute descriptions that request the rest. Returns `None` if a range is malformed.
     pub(super) fn resolve_ranges(&mut self) -> Option<Vec<String>> {
         let mut remaining = Vec::new();
         for (name, _) in &mut self.attributes {
@@ -215,7 +214,7 @@ impl LdapEntry {
     }
 }
 
-/// The id of a whole message, and what it says.
+/// Decodes a complete message into its ID and response.
 pub(super) fn decode(message: &[u8]) -> ASN1Result<(u32, LdapResponse)> {
     check_lengths(message)?;
     yasna::parse_ber(message, |input| {
@@ -231,6 +230,7 @@ pub(super) fn decode(message: &[u8]) -> ASN1Result<(u32, LdapResponse)> {
                     input.collect_sequence_of(read_page_cookie)
                 })
             })?;
+
             if let LdapResponse::Done(_, _, cookie) = &mut response {
                 *cookie = controls
                     .into_iter()
@@ -277,10 +277,11 @@ fn read_page_cookie(input: BERReader<'_, '_>) -> ASN1Result<Option<Vec<u8>>> {
 }
 
 fn check_lengths(encoded: &[u8]) -> ASN1Result<()> {
-    let invalid = yasna::ASN1Error::new(yasna::ASN1ErrorKind::Invalid);
-    strongroom_kit::ber::lengths_fit(encoded)
-        .then_some(())
-        .ok_or(invalid)
+    if strongroom_kit::ber::lengths_fit(encoded) {
+        Ok(())
+    } else {
+        Err(yasna::ASN1Error::new(yasna::ASN1ErrorKind::Invalid))
+    }
 }
 
 fn read_attribute(input: BERReader<'_, '_>) -> ASN1Result<(String, Vec<Vec<u8>>)> {

@@ -12,7 +12,7 @@ use super::{
     connection::{LdapConnection, directory_unavailable},
 };
 
-/// Vault's.
+/// The length of a generated password, as in Vault.
 const PASSWORD_LEN: usize = 64;
 
 /// The new password of a rotation that has not been completed.
@@ -37,7 +37,7 @@ async fn load_pending_password(
     Ok(pending.filter(|pending| pending.binddn == binddn))
 }
 
-/// Replaces `bindpass` in `settings` if an incomplete rotation has changed it in the directory.
+/// Replaces `bindpass` in `config` if an incomplete rotation has changed it in the directory.
 pub(super) async fn use_pending_password(
     cx: Cx<'_>,
     config: &mut LdapAuthConfig,
@@ -64,6 +64,7 @@ pub(super) async fn use_pending_password(
 pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     static ROTATION_LOCK: Mutex<()> = Mutex::const_new(());
     let _guard = ROTATION_LOCK.lock().await;
+
     let config = LdapAuthConfig::load_or_default(cx).await?;
     let no_bind_credentials = || {
         Failure::bad_request(
@@ -76,8 +77,9 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let mut connection = LdapConnection::open_any(urls, &config)
         .await
         .map_err(rotation_failed)?;
+
     let password = match load_pending_password(cx, dn).await? {
-        // First, because Active Directory accepts the previous password for a while too.
+        // Try the pending password first, because Active Directory also accepts the previous one for a while.
         Some(PendingBindPassword { password, .. })
             if connection
                 .bind(dn, password.reveal())
@@ -86,14 +88,14 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
         {
             return complete_rotation(cx, dn, password).await;
         }
-        // Another server of the directory may have it already, so it is not replaced. But under the wrong schema it was written to an
-        // ordinary attribute, which others may read.
+        // Reuse the pending password, because another server of the directory may already have it. If the schema has changed, generate a new one: under the wrong schema it was written to an ordinary attribute, which others may read.
         Some(PendingBindPassword {
             password, schema, ..
         }) if schema == config.schema => password,
         _ if config.password_policy.is_empty() => random::base62(PASSWORD_LEN)?.into(),
         _ => cx.store.generate_password(&config.password_policy).await?,
     };
+
     if !connection
         .bind(dn, current)
         .await
@@ -103,6 +105,8 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
             "failed to rotate bindpass: the directory rejected binddn and bindpass".to_owned(),
         ));
     }
+
+    // Store the password before sending it, in case the outcome is lost.
     let was_pending = load_pending_password(cx, dn).await?.is_some();
     let record = PendingBindPassword {
         binddn: dn.to_owned(),
@@ -111,6 +115,7 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     };
     cx.store.put("", &record)?;
     cx.store.commit_now().await?;
+
     let (attribute, value) = password_attribute(&config, record.password.reveal());
     let code = connection
         .modify(dn, attribute, &value)
@@ -124,13 +129,16 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
             .map_err(rotation_failed)?
         {
             return Err(Failure::Refused(
-                "failed to rotate bindpass: the directory accepted the change but rejects the new password; both passwords are \
-                 stored. For Active Directory, set schema=ad and repeat the request".to_owned(),
+                "failed to rotate bindpass: the directory accepted the change but rejects the new \
+                 password; both passwords are stored. For Active Directory, set schema=ad and \
+                 repeat the request"
+                    .to_owned(),
             ));
         }
         return complete_rotation(cx, dn, record.password).await;
     }
-    // Insufficient rights, a password policy, a wrong attribute or DN, or no TLS: the password has certainly not changed.
+
+    // These codes mean insufficient access rights, a password policy violation, a wrong attribute or DN, or no TLS, so the password has certainly not changed.
     if !was_pending && matches!(code, 8 | 13 | 16 | 17 | 19 | 21 | 32 | 34 | 50 | 53 | 65) {
         cx.store.remove::<PendingBindPassword>("");
         cx.store.commit_now().await?;
@@ -148,7 +156,7 @@ async fn complete_rotation(cx: Cx<'_>, dn: &str, password: Secret) -> Result<(),
         cx.store.put("", &config)?;
     }
     cx.store.remove::<PendingBindPassword>("");
-    // Before the next rotation has its turn.
+    // Commit before the rotation lock admits the next rotation.
     cx.store.commit_now().await
 }
 

@@ -1,8 +1,8 @@
-//! Login with user name and password. Names are converted to lower case.
+//! The userpass auth method: users log in with a username and password. Usernames are converted to lowercase.
 //!
 //! Invariants
-//! - Of a password only a hash is stored, which takes time to compare with (`password.rs`).
-//! - Neither the answer to a wrong password nor the time it takes tells whether the user exists.
+//! - Only a deliberately slow hash of a password is stored (`password.rs`).
+//! - Neither the response to a wrong password nor its timing reveals whether the user exists.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -66,12 +66,12 @@ with_token_settings! {
     }
 }
 
-/// A user as they are stored.
+/// A stored user.
 #[derive(Default, Serialize, Deserialize)]
 struct UserpassUser {
-    /// Of the password.
+    /// The password's hash: argon2id, or bcrypt if it was provided or imported and the user has not logged in since.
     hash: Secret,
-    /// `password` and `password_hash` are not set here.
+    /// Its `password` and `password_hash` are always `None`.
     settings: UserpassSettings,
 }
 
@@ -101,32 +101,34 @@ async fn read_user(
     Ok(Data(user.settings))
 }
 
-#[rustfmt::skip]
 async fn write_user(cx: Cx<'_>, change: PartialUpdate<UserpassSettings>) -> Result<(), Failure> {
     let old = find_user(cx, &change.name).await?;
     let is_new = old.is_none();
     let UserpassUser { mut hash, settings } = old.unwrap_or_default();
     let mut settings = apply_change(cx, &change, settings)?;
-    let (password, provided_hash) = (settings.password.take(), settings.password_hash.take());
-    match hash_to_store(password.unwrap_or_default(), provided_hash.unwrap_or_default()).await? {
+    let password = settings.password.take().unwrap_or_default();
+    let provided_hash = settings.password_hash.take().unwrap_or_default();
+    match hash_to_store(password, provided_hash).await? {
         Some(updated_hash) => hash = updated_hash,
         None if is_new => return Err(missing_password()),
         None => {}
     }
-    cx.store.put(&change.name.fold_case(), &UserpassUser { hash, settings })
+    cx.store
+        .put(&change.name.fold_case(), &UserpassUser { hash, settings })
 }
 
-#[rustfmt::skip]
-fn apply_change(cx: Cx<'_>, change: &PartialUpdate<UserpassSettings>, settings: UserpassSettings) -> Result<UserpassSettings, Failure> {
+fn apply_change(
+    cx: Cx<'_>,
+    change: &PartialUpdate<UserpassSettings>,
+    settings: UserpassSettings,
+) -> Result<UserpassSettings, Failure> {
     let mut settings = change.apply_to(Some(settings))?;
     settings.policies.iter_mut().for_each(normalize_policies);
     if let Some(cidrs) = &mut settings.bound_cidrs {
         addresses::normalize(cidrs);
     }
-    change.sync_renamed_field(("bound_cidrs", &mut settings.bound_cidrs), ("token_bound_cidrs", &mut settings.token_bound_cidrs));
-    change.sync_renamed_field(("max_ttl", &mut settings.max_ttl), ("token_max_ttl", &mut settings.token_max_ttl));
-    change.sync_renamed_field(("policies", &mut settings.policies), ("token_policies", &mut settings.token_policies));
-    change.sync_renamed_field(("ttl", &mut settings.ttl), ("token_ttl", &mut settings.token_ttl));
+    renamed!(change, settings: bound_cidrs token_bound_cidrs, max_ttl token_max_ttl,
+        policies token_policies, ttl token_ttl);
     settings.settle_at(cx.store.feature_level())?;
     Ok(settings)
 }
@@ -135,7 +137,7 @@ fn missing_password() -> Failure {
     Failure::bad_request("must provide either password or password_hash")
 }
 
-/// What to store of a new password, or of a hash of it that was made elsewhere; `None` if neither is given.
+/// Hashes a new password, or validates a hash that the caller provided. Returns `None` if neither is given.
 async fn hash_to_store(password: Secret, provided_hash: Secret) -> Result<Option<Secret>, Failure> {
     match (password.reveal(), encoding::trimmed(provided_hash.reveal())) {
         ("", "") => Ok(None),
@@ -194,7 +196,11 @@ struct UserpassPoliciesRequest {
 
 async fn change_policies(cx: Cx<'_>, params: UserpassPoliciesRequest) -> Result<(), Failure> {
     let mut user = require_user(cx, &params.name).await?;
-    let mut legacy_policies = params.policies.filter(|_| params.token_policies.is_none());
+    let mut legacy_policies = if params.token_policies.is_none() {
+        params.policies
+    } else {
+        None
+    };
     legacy_policies.iter_mut().for_each(normalize_policies);
     if let Some(policies) = params.token_policies.or_else(|| legacy_policies.clone()) {
         user.settings.token_policies = policies;
@@ -220,25 +226,32 @@ async fn login(
     if password.reveal().is_empty() {
         return Err(Failure::bad_request("missing password"));
     }
+
     let name = name.fold_case();
     let permit = PasswordHashPermit::acquire().await?;
     let user = find_user(cx, &name).await?;
     let attempt = LockoutAttempt::begin(cx, &name, user.is_some()).await?;
     let hash = user.as_ref().map(|user| user.hash.clone());
     let is_password_valid = permit.verify(password.clone(), hash).await?;
-    let Some(mut user) = user.filter(|_| is_password_valid) else {
-        attempt.record_failure(cx)?;
-        return Ok(Err(Failure::bad_request("invalid username or password")));
+    let mut user = match user {
+        Some(user) if is_password_valid => user,
+        _ => {
+            attempt.record_failure(cx)?;
+            return Ok(Err(Failure::bad_request("invalid username or password")));
+        }
     };
+
     let settings = user.settings.clone();
     if !addresses::allows(&settings.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
     attempt.record_success(cx);
+    // Replace a bcrypt hash with argon2id while the password is available.
     if is_any_bcrypt(user.hash.reveal()) {
         user.hash = PasswordHashPermit::acquire().await?.hash(password).await?;
         cx.store.put(&name, &user)?;
     }
+
     Ok(Ok(LoginGrant {
         display_name: name.clone(),
         alias: Some(LoginAlias {
@@ -258,14 +271,14 @@ async fn login(
     }))
 }
 
-/// What a login has kept.
+/// The data that a login stores with its token for renewals.
 #[derive(Deserialize, JsonSchema)]
 struct UserpassRenewalData {
     name: String,
     policies: String,
 }
 
-/// A token lives on as its user's settings say now; but whoever has got other policies has to log in again.
+/// Renews a token with the user's current token settings. A user whose policies have changed must log in again.
 async fn renew(
     cx: Cx<'_>,
     UserpassRenewalData { name, policies }: UserpassRenewalData,
@@ -277,8 +290,7 @@ async fn renew(
     Ok(settings.token_settings())
 }
 
-/// Creates a user with a bcrypt hash of any cost. `fields` have no password. Returns false if the hash is too costly to be checked, so
-/// that the user needs a new password.
+/// Creates a user with a bcrypt hash of any cost. `fields` must not include a password. Returns `false` if the hash is too costly to verify, in which case the user needs a new password.
 pub fn import_user(
     cx: Cx<'_>,
     name: &str,

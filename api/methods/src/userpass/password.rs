@@ -1,8 +1,8 @@
-//! Hashes of passwords: argon2id, slow on purpose.
+//! Hashes and verifies passwords with argon2id, which is deliberately slow.
 //!
 //! Invariants
-//! - Hashing runs in the CPU pool, on at most half of the processors: other requests go on, however many people log in.
-//! - A check takes as long for a user who does not exist.
+//! - Hashing runs in the CPU pool, on at most half of the processors, so other requests continue however many users log in.
+//! - A check takes as long for a user who does not exist as for one who does.
 
 use std::{str::FromStr, sync::LazyLock, thread::available_parallelism};
 
@@ -19,13 +19,13 @@ static HASHING_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| {
     Semaphore::new((processors / 2).max(1))
 });
 
-/// For who waits for a turn, or has one.
+/// Limits the number of requests that hold or wait for a hashing permit.
 static QUEUE_SLOTS: Semaphore = Semaphore::const_new(256);
 
-/// To be compared with when there is nothing else.
+/// The hash that a password is checked against if the user does not exist.
 static DUMMY_HASH: LazyLock<Option<String>> = LazyLock::new(|| hash_password("").ok());
 
-/// Leave to hash a password. What decides whether it is worth it is better read after this: it may take a while.
+/// A permit to hash one password. Acquiring it can take a while, so read the state that decides whether to hash only afterwards.
 pub(super) struct PasswordHashPermit {
     _permit: SemaphorePermit<'static>,
     _queue_slot: SemaphorePermit<'static>,
@@ -42,21 +42,21 @@ impl PasswordHashPermit {
         })
     }
 
-    /// The hash to store.
+    /// Hashes `password` for storage.
     pub(super) async fn hash(self, password: Secret) -> Result<Secret, Failure> {
         let hash = self.run(move || hash_password(password.reveal())).await?;
         let hash = hash.map_err(|error| Failure::Internal(error.to_string()))?;
         Ok(hash.into())
     }
 
-    /// Whether `hash` is one of `password`; not if there is none.
+    /// Whether `password` matches `hash`. Without a hash, does the same work and returns `false`.
     pub(super) async fn verify(
         self,
         password: Secret,
         hash: Option<Secret>,
     ) -> Result<bool, Failure> {
         self.run(move || {
-            // Made by the first check, whosever it is.
+            // The first check computes the dummy hash, whether or not its user exists.
             let dummy_hash = DUMMY_HASH.as_deref().unwrap_or_default();
             let stored_hash = hash.as_ref().map_or(dummy_hash, Secret::reveal);
             verify_password(password.reveal(), stored_hash) && hash.is_some()
@@ -64,7 +64,7 @@ impl PasswordHashPermit {
         .await
     }
 
-    /// The turn lasts as long as the work, also when nobody waits for it any more.
+    /// Holds the permit until `work` finishes, even if the request is cancelled.
     async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -78,11 +78,11 @@ impl PasswordHashPermit {
     }
 }
 
-/// OWASP's least: 19 MiB, 2 passes. It takes some 30 ms.
+/// Hashes with OWASP's minimum parameters, 19 MiB and 2 passes, which takes about 30 ms.
 fn hash_password(password: &str) -> password_hash::Result<String> {
     let mut argon2 = Argon2::default();
     if cfg!(test) {
-        // Tests are about other things, and are not optimised.
+        // Unit tests are built without optimization and do not test the cost.
         argon2 = Argon2::from(Params::new(8, 1, 1, None)?);
     }
     Ok(argon2.hash_password(password.as_bytes())?.to_string())
@@ -100,17 +100,17 @@ fn verify_password(password: &str, hash: &str) -> bool {
     })
 }
 
-/// Whether it is such a hash as Vault takes in place of a password, and one that can be checked in a second.
+/// Whether `hash` is a bcrypt hash, which Vault accepts in place of a password, with a cost that can be verified within a second.
 pub(super) fn is_acceptable_bcrypt(hash: &str) -> bool {
     HashParts::from_str(hash).is_ok_and(|parts| (4..=14).contains(&parts.get_cost()))
 }
 
-/// Of any cost, as an imported hash may be.
+/// Whether `hash` is a bcrypt hash of any cost, as an imported one may be.
 pub(super) fn is_any_bcrypt(hash: &str) -> bool {
     HashParts::from_str(hash).is_ok()
 }
 
-/// Whether it is a bcrypt hash that is never checked. A check cannot be interrupted, and takes seconds at cost 16 and days at 31.
+/// Whether `hash` is a bcrypt hash whose cost is too high to verify. Verification cannot be interrupted, and takes seconds at cost 16 and days at 31.
 pub(super) fn is_too_costly(hash: &str) -> bool {
     HashParts::from_str(hash).is_ok_and(|parts| parts.get_cost() > 16)
 }

@@ -14,13 +14,13 @@ use crate::{aws::role::AwsAuthRole, check::require};
 
 const MAX_NONCE_BYTES: usize = 128;
 
-/// An instance that has logged in, by its ID.
+/// The record of an instance that has logged in, stored under its instance ID.
 #[derive(Serialize, Deserialize)]
 pub(in crate::aws) struct AccessListEntry {
     role: String,
     /// Empty if, and only if, the instance cannot log in again.
     nonce: Secret,
-    /// Differs from `nonce` after a migration, which must not give access to roles that do not allow one.
+    /// The nonce of the first login. It differs from `nonce` after a migration, which must not grant access to roles that disallow migration.
     first_nonce: Secret,
     pending_time: String,
     created_ms: u64,
@@ -40,7 +40,7 @@ impl ExpiringListEntry for AccessListEntry {
     }
 }
 
-/// A login that is otherwise valid.
+/// An `ec2` login that has passed every check except the access list.
 pub(super) struct Ec2LoginAttempt<'a> {
     pub(super) role_name: &'a str,
     pub(super) role: &'a AwsAuthRole,
@@ -61,12 +61,13 @@ impl AccessListEntry {
         attempt: &Ec2LoginAttempt<'_>,
         started: Timestamp,
     ) -> Result<(), Failure> {
-        let (stored_nonce, presented_nonce) =
-            (self.nonce.reveal(), attempt.nonce.map(Secret::reveal));
+        let stored_nonce = self.nonce.reveal();
+        let presented_nonce = attempt.nonce.map(Secret::reveal);
         require(
             !stored_nonce.is_empty() && presented_nonce != Some(""),
             "reauthentication is disabled",
         )?;
+
         let previous_start = parse_pending_time(&self.pending_time)?;
         let presented_nonce = presented_nonce.unwrap_or_default();
         let stored_nonce = if attempt.role.allow_instance_migration {
@@ -75,6 +76,7 @@ impl AccessListEntry {
             self.first_nonce.reveal()
         };
         if verify_slices_are_equal(stored_nonce.as_bytes(), presented_nonce.as_bytes()).is_err() {
+            // A new nonce is accepted only as a migration: the instance was restarted since its last login.
             require(
                 attempt.role.allow_instance_migration,
                 "client nonce mismatch",
@@ -84,6 +86,7 @@ impl AccessListEntry {
                 "client nonce mismatch and instance meta-data incorrect",
             )?;
         }
+
         require(
             started >= previous_start,
             "the identity document is older than that of this instance's last login",
@@ -96,12 +99,14 @@ pub(super) async fn check_and_record_login(
     cx: Cx<'_>,
     attempt: &Ec2LoginAttempt<'_>,
 ) -> Result<Option<String>, Failure> {
-    let (document, now_ms) = (attempt.document, cx.request.now_ms);
+    let document = attempt.document;
+    let now_ms = cx.request.now_ms;
     let started = parse_pending_time(&document.pending_time)?;
     let existing: Option<AccessListEntry> = cx.store.get(&document.instance_id).await?;
     if let Some(existing) = &existing {
         existing.check_reauthentication(attempt, started)?;
     }
+
     let (nonce, generated) = match attempt.nonce {
         _ if attempt.disallows_reauthentication => (Secret::default(), None),
         Some(nonce) => (nonce.clone(), None),
@@ -114,6 +119,7 @@ pub(super) async fn check_and_record_login(
         nonce.reveal().len() <= MAX_NONCE_BYTES,
         &format!("client nonce exceeding the limit of {MAX_NONCE_BYTES} characters"),
     )?;
+
     let (role, created_ms, first_nonce) = match existing {
         Some(existing) => (existing.role, existing.created_ms, existing.first_nonce),
         None => (attempt.role_name.to_owned(), now_ms, nonce.clone()),
@@ -131,7 +137,7 @@ pub(super) async fn check_and_record_login(
     Ok(generated)
 }
 
-/// Keeps the entry of an instance whose token is renewed from expiring.
+/// Extends the expiry of an instance's entry when its token is renewed.
 pub(super) async fn extend_expiry(
     cx: Cx<'_>,
     role: &AwsAuthRole,
@@ -185,13 +191,13 @@ pub(in crate::aws) async fn read_entry(
 pub struct ImportedInstance {
     /// The role of its first login.
     pub role: String,
-    /// Empty if it may not log in again.
+    /// The client nonce. Empty if the instance cannot log in again.
     pub nonce: Secret,
-    /// As in its latest identity document.
+    /// The `pendingTime` of its latest identity document.
     pub pending_time: String,
-    /// Milliseconds since the Unix epoch, as are the other times.
+    /// Time of the first login in milliseconds since the Unix epoch, the unit of all `_ms` fields here.
     pub created_ms: u64,
-    /// Its latest login or renewal.
+    /// Time of the latest login or renewal.
     pub updated_ms: u64,
     /// When the entry may be tidied.
     pub expires_ms: u64,

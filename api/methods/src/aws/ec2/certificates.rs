@@ -26,11 +26,11 @@ pub(super) static BUILT_IN_VERIFIERS: LazyLock<Vec<Ec2DocumentVerifier>> = LazyL
 
 enum Ec2SigningKey {
     Dsa(Box<dsa::VerifyingKey>),
-    /// PKCS #1.
+    /// A PKCS #1 public key in DER.
     Rsa(Vec<u8>),
 }
 
-/// The key of a certificate.
+/// The public key and serial number of a certificate.
 pub(super) struct Ec2DocumentVerifier {
     pub(super) serial_number: Vec<u8>,
     key: Ec2SigningKey,
@@ -54,7 +54,7 @@ impl Ec2DocumentVerifier {
         })
     }
 
-    /// RSA is accepted with SHA-256 only.
+    /// Whether `signature` is valid for `message`. RSA is accepted only with SHA-256.
     pub(super) fn verifies(
         &self,
         algorithm: &'static digest::Algorithm,
@@ -114,6 +114,7 @@ pub(in crate::aws) async fn write_certificate(
             ));
         }
     }
+
     require(
         !certificate.aws_public_cert.is_empty(),
         "missing aws_public_cert",
@@ -128,10 +129,11 @@ pub(in crate::aws) async fn write_certificate(
         certificate.r#type == "pkcs7" || matches!(verifier.key, Ec2SigningKey::Rsa(_)),
         "a certificate of type identity must have an RSA key",
     )?;
+
     cx.store.put(&change.name, &certificate)
 }
 
-/// Whether a built-in certificate, or a configured one of this type, passes `test`.
+/// Whether a built-in certificate, or a configured one of `certificate_type`, satisfies `predicate`.
 pub(super) async fn any_verifier_matches(
     cx: Cx<'_>,
     certificate_type: &str,

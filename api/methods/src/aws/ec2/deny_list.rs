@@ -1,4 +1,4 @@
-//! The role tag deny list: tags that no longer admit an instance.
+//! The role tag deny list: tags with which instances can no longer log in.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{aws::role::AwsAuthRole, cloud};
 
-/// Stored by the hash of its value, which may contain slashes.
+/// A deny list entry. Stored under the hash of the tag's value, because the value may contain slashes.
 #[derive(Serialize, Deserialize)]
 pub(in crate::aws) struct DeniedTag {
     value: String,

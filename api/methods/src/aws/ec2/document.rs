@@ -10,12 +10,12 @@ use super::{
 };
 use crate::{aws::login_request::AwsLoginRequest, check::require};
 
-/// Of each field, in bytes. AWS's take under 2 KiB.
+/// Size limit of each signed login field. The values that AWS produces are under 2 KiB.
 const MAX_FIELD_BYTES: usize = 16 << 10;
-const UNTRUSTED_SIGNATURE_MESSAGE: &str = "failed to verify the signature of the instance identity document; if AWS's certificate for the region is not \
-                         built in, add it at config/certificate";
+const UNTRUSTED_SIGNATURE_MESSAGE: &str = "failed to verify the signature of the instance identity \
+    document; if AWS's certificate for the region is not built in, add it at config/certificate";
 
-/// What AWS has signed about an instance.
+/// The fields of an instance identity document that a login uses.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct InstanceIdentityDocument {
@@ -86,6 +86,7 @@ pub(super) async fn verify_document(
             ));
         }
     };
+
     serde_json::from_slice(&content)
         .map_err(|_| Failure::bad_request("what was signed is not an instance identity document"))
 }

@@ -5,15 +5,15 @@ use strongroom_kit::{Cx, StoredRecord};
 
 use crate::aws::role::AwsAuthRole;
 
-/// An entry of one of the two lists.
+/// An entry of the identity access list or the role tag deny list.
 pub(in crate::aws) trait ExpiringListEntry: StoredRecord {
-    /// Default of periodic tidying, in seconds.
+    /// The default `safety_buffer` of the periodic tidy.
     const SAFETY_BUFFER_SECONDS: u64;
 
     fn expires_ms(&self) -> u64;
 }
 
-/// When every token that `role` issues or renews now has expired.
+/// The time by which every token that `role` issues or renews now will have expired.
 pub(super) fn expiration_ms(cx: Cx<'_>, role: &AwsAuthRole) -> u64 {
     let max_ttl = cx.request.mount.max_lease_ttl.max(role.token_max_ttl.0);
     cx.request

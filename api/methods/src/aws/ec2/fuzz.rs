@@ -11,7 +11,8 @@ use super::{
 use crate::fuzz::AuthFuzzTarget;
 
 const ROLE_TAG_SEED: &str = "v1:AAAAAAAAAAA=:r=web:d=true:m=false:p=a,b:i=i-1:t=60:AAAA";
-const DESCRIBE_INSTANCES_SEED: &str = "<?xml version=\"1.0\"?><DescribeInstancesResponse><reservationSet><item><ownerId>1</ownerId><instancesSet><item>\
+const DESCRIBE_INSTANCES_SEED: &str = "<?xml version=\"1.0\"?><DescribeInstancesResponse>\
+    <reservationSet><item><ownerId>1</ownerId><instancesSet><item>\
     <instanceId>i-1</instanceId><reason/><tagSet><item><key>k</key><value>v</value></item></tagSet>\
     </item></instancesSet></item></reservationSet></DescribeInstancesResponse>";
 
@@ -50,12 +51,12 @@ fn ber_indefinite(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
 pub(super) struct SignerInfo<'a> {
     /// The DER of `IssuerAndSerialNumber`.
     pub(super) id: &'a [u8],
-    /// Included in the message.
+    /// The certificate to include in the message.
     pub(super) certificate: &'a [u8],
     pub(super) digest: &'static digest::Algorithm,
 }
 
-/// A message encoded as AWS does it.
+/// Encodes a signed PKCS #7 message as AWS does, with indefinite lengths.
 pub(super) fn encode_signed_data(
     content: &[u8],
     signer: &SignerInfo<'_>,
@@ -64,6 +65,7 @@ pub(super) fn encode_signed_data(
     let oid = |oid: &[u8]| der(0x06, &[oid]);
     let is_sha256 = *signer.digest == digest::SHA256;
     let algorithm = der(0x30, &[&oid(if is_sha256 { OID_SHA256 } else { OID_SHA1 })]);
+
     let hash = der(0x04, &[digest::digest(signer.digest, content).as_ref()]);
     let attribute = der(0x30, &[&oid(OID_MESSAGE_DIGEST), &der(0x31, &[&hash])]);
     let version = der(0x02, &[&[1]]);
@@ -75,6 +77,7 @@ pub(super) fn encode_signed_data(
         &algorithm,
         &der(0x04, &[&sign(&der(0x31, &[&attribute]))]),
     ];
+
     let (first, second) = content.split_at(content.len() / 2);
     let octets = ber_indefinite(0x24, &[&der(0x04, &[first]), &der(0x04, &[second])]);
     let fields: [&[u8]; 5] = [
@@ -103,7 +106,7 @@ fn message_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// What the signature is over determines the content.
+/// Checks that the signed bytes bind the content: they equal it or contain its digest.
 fn fuzz_signed_data(input: &[u8]) -> bool {
     let Some(message) = pkcs7::parse(input) else {
         return false;

@@ -1,4 +1,4 @@
-//! Asks EC2 about an instance, and compares it with a role's bounds.
+//! Describes an instance through the EC2 API, and checks it against a role's bounds.
 
 use strongroom_cloud::aws::{partition, xml};
 use strongroom_kit::{Cx, Failure, fields::StringMap, table::is_generic_name};
@@ -13,7 +13,7 @@ use crate::{
     metadata::string_map,
 };
 
-/// Of a response, in bytes. An instance can have hundreds of addresses.
+/// Larger than the usual limit, because an instance can have hundreds of addresses.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Identifies an instance.
@@ -24,7 +24,7 @@ pub(in crate::aws) struct InstanceRef<'a> {
 }
 
 impl InstanceRef<'_> {
-    /// Its fields of `AwsRenewal`.
+    /// The fields of `AwsRenewalData` that identify the instance.
     pub(in crate::aws) fn renewal_fields(&self) -> StringMap {
         string_map([
             ("account_id", self.account_id),
@@ -34,7 +34,7 @@ impl InstanceRef<'_> {
     }
 }
 
-/// What EC2 says of an instance. What it omits is empty.
+/// An instance as `DescribeInstances` reports it. Omitted fields are empty.
 pub(in crate::aws) struct Ec2Instance {
     id: String,
     owner_id: String,
@@ -88,6 +88,7 @@ async fn describe_instance(
     let response = account
         .call(cx, &api, "DescribeInstances", &parameters)
         .await?;
+
     let not_found = |reason: &str| AwsLookupError::NotFound(reason.to_owned());
     let Some(instance) =
         Ec2Instance::parse(&response).filter(|described| described.id == target.id)
@@ -102,6 +103,7 @@ async fn describe_instance(
             AwsLookupError::Unavailable(reason.to_owned())
         });
     };
+
     if instance.owner_id != target.account_id {
         return Err(AwsLookupError::other_account());
     }
@@ -112,7 +114,7 @@ async fn describe_instance(
 }
 
 fn check_instance_bound(field: &str, bound: &[String], value: &str) -> Result<(), Failure> {
-    // Only at the end: elsewhere `*` is a valid character of an ARN's path.
+    // `*` is a wildcard only at the end: elsewhere it is a valid character of an ARN's path.
     let is_match = |pattern: &String| match pattern.strip_suffix('*') {
         Some(prefix) if field.ends_with("_arn") => value.starts_with(prefix),
         _ => pattern == value,
@@ -123,7 +125,7 @@ fn check_instance_bound(field: &str, bound: &[String], value: &str) -> Result<()
     )
 }
 
-/// Describes the instance, if it is running and within the role's bounds.
+/// Checks that the instance is running and within the role's bounds, and returns its description.
 pub(in crate::aws) async fn verify_instance(
     cx: Cx<'_>,
     role: &AwsAuthRole,
@@ -133,7 +135,8 @@ pub(in crate::aws) async fn verify_instance(
         target.id.starts_with("i-") && is_generic_name(target.id),
         "the client is not an EC2 instance",
     )?;
-    // First what needs no call: every customer of AWS has a validly signed document.
+
+    // Check the bounds that need no API call first: any AWS customer can present a validly signed document.
     check_instance_bound(
         "bound_account_id",
         &role.bound_account_id,
@@ -155,6 +158,7 @@ pub(in crate::aws) async fn verify_instance(
     let account = AwsAccount::load(cx, target.account_id).await?;
     let instance = describe_instance(cx, &account, target).await;
     let instance = instance.map_err(|error| failed("failed to verify instance ID", error))?;
+
     check_instance_bound("bound_ami_id", &role.bound_ami_id, &instance.image_id)?;
     check_instance_bound(
         "bound_subnet_id",
@@ -162,8 +166,10 @@ pub(in crate::aws) async fn verify_instance(
         &instance.subnet_id,
     )?;
     check_instance_bound("bound_vpc_id", &role.bound_vpc_id, &instance.vpc_id)?;
-    let (profiles, profile) = (&role.bound_iam_instance_profile_arn, &instance.profile_arn);
+    let profiles = &role.bound_iam_instance_profile_arn;
+    let profile = &instance.profile_arn;
     check_instance_bound("bound_iam_instance_profile_arn", profiles, profile)?;
+
     let iam_role = if role.bound_iam_role_arn.is_empty() || profile.is_empty() {
         String::new()
     } else {

@@ -1,9 +1,9 @@
 //! EC2 instances: logins with an instance identity document, and a role's bounds on instances.
 //!
 //! Invariants
-//! - A document counts only if a built-in or configured certificate verifies it, never one that came with it (`document.rs`).
-//! - An instance counts only while EC2 says that it runs, and in the account that it claims (`instance.rs`).
-//! - Any process on an instance can read its document, so only the first to log in can do so again (`access_list.rs`).
+//! - A document is accepted only if a built-in or configured certificate verifies it, never one embedded in the message (`document.rs`).
+//! - An instance is accepted only while EC2 reports it as running, in the account that it claims (`instance.rs`).
+//! - Any process on an instance can read its document, so only the first one to log in can log in again (`access_list.rs`).
 
 use std::time::Duration;
 
@@ -41,12 +41,14 @@ pub(super) async fn login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginG
     if !addresses::allows(&role.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
+
     let instance = InstanceRef {
         account_id: &document.account_id,
         region: &document.region,
         id: &document.instance_id,
     };
     let (token, tag) = authorize_instance(cx, &role, &instance).await?;
+
     let name = name.fold_case();
     let attempt = access_list::Ec2LoginAttempt {
         role_name: &name,
@@ -74,12 +76,14 @@ pub(super) async fn login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginG
         },
         metadata: metadata.clone(),
     };
+
     let tag_max_ttl = duration::format_go(Duration::from_secs(tag.max_ttl));
     metadata.extend(string_map([
         ("role", &name),
         ("role_tag_max_ttl", &tag_max_ttl),
     ]));
     metadata.extend(generated_nonce.map(|nonce| ("nonce".to_owned(), nonce)));
+
     let policies = policies_as_text(&token.policies);
     let mut internal = string_map([("role", &name), ("policies", &policies)]);
     internal.extend(instance.renewal_fields());
@@ -102,7 +106,7 @@ pub(super) async fn renew(
     Ok(token)
 }
 
-/// The settings of the instance's tokens, and its role tag: one that restricts nothing if the role does not use tags.
+/// Verifies the instance and returns its token settings and role tag. If the role does not use tags, the tag is the default, which restricts nothing.
 async fn authorize_instance(
     cx: Cx<'_>,
     role: &AwsAuthRole,
@@ -113,6 +117,7 @@ async fn authorize_instance(
     if role.role_tag.is_empty() {
         return Ok((role.token_settings(), RoleTag::default()));
     }
+
     let value = described.tags.get(&role.role_tag).ok_or_else(|| {
         Failure::BadRequest(format!(
             "missing tag with key {:?} on the instance",

@@ -22,10 +22,10 @@ pub(super) const OID_SHA256: &[u8] = b"\x60\x86\x48\x01\x65\x03\x04\x02\x01";
 /// A message whose signature is not yet verified.
 pub(super) struct SignedData {
     pub(super) content: Vec<u8>,
-    /// Of the signer's certificate.
+    /// The serial number of the signer's certificate.
     pub(super) serial_number: Vec<u8>,
     pub(super) digest: &'static digest::Algorithm,
-    /// What the signature is over: attributes with the digest of `content`, or else `content` itself.
+    /// The bytes that the signature covers: the signed attributes, which hold the digest of `content`, or else `content` itself.
     pub(super) signed_bytes: Vec<u8>,
     pub(super) signature: Vec<u8>,
 }
@@ -33,7 +33,7 @@ pub(super) struct SignedData {
 #[derive(Clone, Copy)]
 struct BerElement<'a> {
     tag: u8,
-    /// All that follows the tag.
+    /// The encoded length and content.
     after_tag: &'a [u8],
     content: &'a [u8],
 }
@@ -93,7 +93,7 @@ fn message_digest(attributes: BerElement<'_>) -> Option<&[u8]> {
     None
 }
 
-/// `None`: malformed, or the signed attributes are those of another content.
+/// Returns `None` if the message is malformed, or if the digest in its signed attributes does not match its content.
 pub(super) fn parse(ber: &[u8]) -> Option<SignedData> {
     let [message] = parse_elements(ber)?.try_into().ok()?;
     let fields = message
@@ -103,6 +103,7 @@ pub(super) fn parse(ber: &[u8]) -> Option<SignedData> {
         return None;
     };
     let content = content.content_of_type(OID_DATA)?.octets()?;
+
     let [signer] = signers.children_exact(SET)?;
     let (issuer_and_serial, algorithm, attributes, signature) = match *signer.children(SEQUENCE)? {
         [_, id, algorithm, attributes, _, signature] => {
@@ -117,7 +118,9 @@ pub(super) fn parse(ber: &[u8]) -> Option<SignedData> {
         OID_SHA256 => &digest::SHA256,
         _ => return None,
     };
-    let signed = match attributes {
+
+    // The signature covers the attributes tagged as a SET, not with their implicit tag.
+    let signed_bytes = match attributes {
         None => content.clone(),
         Some(attributes)
             if message_digest(attributes)? == digest::digest(digest, &content).as_ref() =>
@@ -130,7 +133,7 @@ pub(super) fn parse(ber: &[u8]) -> Option<SignedData> {
         content,
         serial_number: serial_number.content_if(INTEGER)?.to_vec(),
         digest,
-        signed_bytes: signed,
+        signed_bytes,
         signature: signature.octets()?,
     })
 }

@@ -1,7 +1,6 @@
 //! Role tags: values for an EC2 tag that narrow a role for some instances.
 //!
-//! Format: `v1:NONCE:r=ROLE:d=BOOL:m=BOOL[:p=POLICIES][:i=INSTANCE][:t=SECONDS]:HMAC`. The HMAC also covers the role's ID, so a tag is
-//! void once its role is deleted. Base64 is URL-safe, because a tag is a part of the deny list's paths.
+//! Format: `v1:NONCE:r=ROLE:d=BOOL:m=BOOL[:p=POLICIES][:i=INSTANCE][:t=SECONDS]:HMAC`. The HMAC also covers the role's ID, so a tag becomes invalid when its role is deleted. Base64 is URL-safe, because a tag appears in the deny list's paths.
 
 use aws_lc_rs::{constant_time::verify_slices_are_equal, hmac};
 use base64::{
@@ -17,7 +16,7 @@ use strongroom_kit::{
 
 use crate::{aws::role::AwsAuthRole, check::require, cloud};
 
-/// EC2's limit.
+/// EC2's limit for the value of a tag.
 const MAX_TAG_VALUE_LENGTH: usize = 255;
 
 /// Signs the role tags of a mount. Generated with the first tag.
@@ -39,7 +38,7 @@ impl RoleTagKey {
     }
 }
 
-/// Has signed the tags that a role had before it was imported. Stored under the role's ID.
+/// The HMAC key that signed a role's tags before the role was imported. Stored under the role's ID.
 #[derive(Serialize, Deserialize)]
 struct ImportedTagKey {
     key: Secret,
@@ -69,13 +68,13 @@ async fn is_signed_by_imported_key(
     let imported: Option<ImportedTagKey> = cx.store.get(&role.role_id).await?;
     Ok(imported.is_some_and(|imported| {
         let key = hmac::Key::new(hmac::HMAC_SHA256, imported.key.reveal().as_bytes());
-        // Compared as text: another spelling of the signature would not be on the deny list.
+        // Compared as text, because another encoding of the same signature would bypass the deny list.
         let expected = BASE64_STANDARD.encode(hmac::sign(&key, text.as_bytes()));
         verify_slices_are_equal(expected.as_bytes(), signature.as_bytes()).is_ok()
     }))
 }
 
-/// What a tag says. Empty and 0 restrict nothing.
+/// The restrictions in a role tag. An empty or zero field restricts nothing.
 #[derive(Default)]
 pub(super) struct RoleTag {
     pub(super) role: String,
@@ -86,7 +85,7 @@ pub(super) struct RoleTag {
 }
 
 impl RoleTag {
-    /// Does not verify the HMAC.
+    /// Parses a tag without verifying its HMAC.
     pub(super) fn parse(value: &str) -> Option<Self> {
         let (signed, _hmac) = value.strip_prefix("v1:")?.rsplit_once(':')?;
         let mut tag = Self::default();
@@ -105,7 +104,7 @@ impl RoleTag {
         Some(tag)
     }
 
-    /// The tag, if this mount has created it for `role`.
+    /// Parses a tag after verifying that it was signed for `role`, by the mount's key or the role's imported key.
     pub(super) async fn parse_and_verify(
         cx: Cx<'_>,
         role: &AwsAuthRole,
@@ -113,12 +112,16 @@ impl RoleTag {
     ) -> Result<Self, Failure> {
         let key: Option<RoleTagKey> = cx.store.get("").await?;
         let (signed, hmac) = value.rsplit_once(':').unwrap_or_default();
-        let is_authentic = key.is_some_and(|key| {
+        let is_signed_by_mount_key = key.is_some_and(|key| {
             verify_slices_are_equal(key.sign(role, signed).as_bytes(), hmac.as_bytes()).is_ok()
         });
         let is_authentic =
-            is_authentic || is_signed_by_imported_key(cx, role, signed, hmac).await?;
-        let tag = is_authentic.then(|| Self::parse(value)).flatten();
+            is_signed_by_mount_key || is_signed_by_imported_key(cx, role, signed, hmac).await?;
+        let tag = if is_authentic {
+            Self::parse(value)
+        } else {
+            None
+        };
         tag.ok_or_else(|| {
             Failure::bad_request(
                 "role tag signature verification failed: the tag was not created for this role",
@@ -198,6 +201,7 @@ impl CreateRoleTagRequest {
         if self.max_ttl.0 > 0 {
             items.push(format!("t={}", self.max_ttl.0));
         }
+
         require(
             !items.iter().any(|item| item.contains(':')),
             "policies and instance_id of a role tag cannot contain a colon",
@@ -219,6 +223,7 @@ pub(in crate::aws) async fn create_role_tag(
         !(request.allow_instance_migration && request.disallow_reauthentication),
         "cannot set both disallow_reauthentication and allow_instance_migration",
     )?;
+
     let key = if let Some(key) = cx.store.get::<RoleTagKey>("").await? {
         key
     } else {
@@ -227,6 +232,7 @@ pub(in crate::aws) async fn create_role_tag(
         cx.store.put("", &key)?;
         key
     };
+
     let text = request.unsigned_tag()?;
     let tag_value = format!("{text}:{}", key.sign(&role, &text));
     require(
@@ -238,7 +244,8 @@ pub(in crate::aws) async fn create_role_tag(
     let warnings = [
         (
             tag.restrict(role.token_settings()).is_err(),
-            "The tag has policies that the role does not have. Logins with it fail until the role has them.",
+            "The tag has policies that the role does not have. Logins with it fail until the role \
+             has them.",
         ),
         (
             request.allow_instance_migration && !role.allow_instance_migration,
@@ -249,6 +256,7 @@ pub(in crate::aws) async fn create_role_tag(
             "max_ttl is greater than the maximum of the role or mount, and is capped at login.",
         ),
     ];
+
     let response = Response::from_data(&RoleTagResponse {
         tag_key: role.role_tag,
         tag_value,

@@ -11,7 +11,7 @@ use strongroom_kit::{
 use super::{access_list::AccessListEntry, deny_list::DeniedTag, expiration::ExpiringListEntry};
 
 pub(in crate::aws) const TIDY_INTERVAL: Duration = Duration::from_secs(3600);
-/// Entries that one transaction removes at most.
+/// Maximum number of entries that one transaction removes.
 const BATCH_SIZE: usize = 256;
 const MANUAL_SAFETY_BUFFER: Seconds = Seconds(72 * 3600);
 
@@ -26,7 +26,7 @@ pub(in crate::aws) struct Ec2TidyConfig {
     safety_buffer: Seconds,
 }
 
-/// By the folder of their list.
+/// Stored under the folder name of the list that it configures.
 impl StoredRecord for Ec2TidyConfig {
     const FOLDER: &str = "tidy";
 }

@@ -15,7 +15,7 @@ use crate::cert::fuzz::{
 const SEQUENCE: u8 = 0x30;
 const OCTET_STRING: u8 = 4;
 
-/// Any `content` under a tag of one byte.
+/// Encodes `content` as a DER element with a one-byte tag.
 fn tlv(tag: u8, content: &[u8]) -> Vec<u8> {
     let mut der = construct_der(|out| out.write_bytes(content));
     *der.first_mut().unwrap() = tag;
@@ -32,7 +32,8 @@ static CERT_ID: LazyLock<Vec<u8>> = LazyLock::new(|| {
 
 /// The content of a `ResponseData` with this `CertStatus`.
 fn response_data(status: Vec<u8>) -> Vec<u8> {
-    let (now, later) = (tlv(0x18, b"20270115080000Z"), tlv(0x18, b"20280101000000Z"));
+    let now = tlv(0x18, b"20270115080000Z");
+    let later = tlv(0x18, b"20280101000000Z");
     let single = [CERT_ID.clone(), status, now.clone(), tlv(0xa0, &later)].concat();
     let responder = tlv(0xa2, &tlv(OCTET_STRING, &[0; 20]));
     [responder, now, tlv(SEQUENCE, &tlv(SEQUENCE, &single))].concat()
@@ -59,7 +60,7 @@ fn verified_status(response: &[u8]) -> Option<ParsedOcspCertStatus> {
     verify_response(response, &CERT_ID, CA.der(), &[], NOW_SECONDS).map(|(status, _)| status)
 }
 
-/// Signed by the CA, and by a responder.
+/// One response signed by the CA, and one by a delegated responder.
 pub(in crate::cert) fn response_seeds() -> Vec<Vec<u8>> {
     let responder = issue_certificate(&deterministic_key(3), ExtendedKeyUsagePurpose::OcspSigning);
     vec![
@@ -68,7 +69,7 @@ pub(in crate::cert) fn response_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Only "revoked" was ever signed, so no response says anything else.
+/// Only "revoked" was ever signed, so no input may verify with another status.
 pub(in crate::cert) fn fuzz_forged_response(input: &[u8]) -> bool {
     let status = verified_status(input);
     assert!(matches!(status, None | Some(ParsedOcspCertStatus::Revoked)));
@@ -83,7 +84,7 @@ pub(in crate::cert) fn data_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// Any data with a valid signature. A status counts only if the response names the certificate.
+/// Signs arbitrary response data, and checks that it yields a status only if it names the certificate.
 pub(in crate::cert) fn fuzz_signed_response(input: &[u8]) -> bool {
     let status = verified_status(&encode_response(input, CA.key(), &[]));
     assert!(status.is_none() || input.windows(CERT_ID.len()).any(|part| part == *CERT_ID));

@@ -1,4 +1,4 @@
-//! The DER of OCSP requests and responses: RFC 6960, section 4. Nothing here checks a signature or a time.
+//! Encodes OCSP requests and parses responses (RFC 6960, section 4). Nothing here checks a signature or a time.
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use jiff::{civil::DateTime, tz::TimeZone};
@@ -12,7 +12,7 @@ use yasna::{
 
 /// id-pkix-ocsp-basic.
 pub(super) const ID_PKIX_OCSP_BASIC: &[u64] = &[1, 3, 6, 1, 5, 5, 7, 48, 1, 1];
-/// Every responder knows it. It names certificates here and protects nothing.
+/// Every responder supports SHA-1. It only identifies certificates here and protects nothing.
 const OID_SHA1: &[u64] = &[1, 3, 14, 3, 2, 26];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,13 +74,13 @@ pub(super) fn certificate_id(
 }
 
 pub(super) fn encode_request(cert_id: &[u8]) -> Vec<u8> {
-    // Request, requestList, tbsRequest, OCSPRequest.
+    // Wraps the ID in four sequences: Request, requestList, tbsRequest and OCSPRequest.
     (0..4).fold(cert_id.to_vec(), |inner, _| {
         construct_der(|out| out.write_sequence(|out| out.next().write_der(&inner)))
     })
 }
 
-/// `None`: it is malformed, or says that the request was.
+/// Returns `None` if the response is malformed or reports that the request was invalid.
 pub(super) fn parse_response(der: &[u8]) -> Option<ParsedOcspResponse> {
     let (status, bytes) = parse_sequence(der, |input| {
         let status = input.next().read_enum()?;
@@ -166,7 +166,7 @@ fn parse_sequence<T>(
     yasna::parse_ber(der, |input| input.read_sequence(read)).ok()
 }
 
-/// An optional field with an explicit tag.
+/// Reads an optional field with an explicit tag.
 fn read_optional_explicit<T>(
     input: &mut BERReaderSeq<'_, '_>,
     tag: u64,

@@ -1,5 +1,4 @@
-//! Entra ID: a token has at most 200 groups. Beyond that it names a Microsoft Graph endpoint that has them all (OpenID Connect Core 1.0,
-//! section 5.6.2).
+//! Fetches groups for Entra ID, whose tokens hold at most 200. For more, a token names a Microsoft Graph endpoint that lists them all (OpenID Connect Core 1.0, section 5.6.2).
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -19,7 +18,7 @@ struct GraphMemberObjects {
     value: Vec<String>,
 }
 
-/// `None`: the token has the groups, or does not say where they are.
+/// Fetches the user's groups from Microsoft Graph. Returns `None` if the token holds the groups itself, or does not say where they are.
 pub(super) async fn fetch_groups(
     config: &JwtAuthConfig,
     options: &JwtProviderOptions,
@@ -41,12 +40,15 @@ pub(super) async fn fetch_groups(
     let Some(url) = url else {
         return Ok(None);
     };
+
     let access_token = encoding::trimmed(access_token.reveal());
     if access_token.is_empty() || !access_token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(Failure::bad_request(
-            "failed to fetch groups: Microsoft Graph needs an access token, as distributed_claim_access_token",
+            "failed to fetch groups: Microsoft Graph needs an access token, as \
+             distributed_claim_access_token",
         ));
     }
+
     let trust = ServerTrust::from_ca_pem(&config.oidc_discovery_ca_pem);
     let body = br#"{"securityEnabledOnly":false}"#.to_vec().into();
     let call = OutboundRequest::post(&url, &trust, "application/json", body).bearer(access_token);
@@ -54,7 +56,7 @@ pub(super) async fn fetch_groups(
     Ok(Some(groups.value))
 }
 
-/// The endpoint that has `claim`. Tokens still name the retired Azure AD Graph, whose paths Microsoft Graph serves.
+/// The endpoint that serves the distributed `claim`. Tokens still name the retired Azure AD Graph, whose paths Microsoft Graph serves.
 fn claim_source_url(claims: &Value, claim: &str, options: &JwtProviderOptions) -> Option<String> {
     let source = claims
         .get("_claim_names")?

@@ -1,5 +1,4 @@
-//! Google Workspace: tokens have no groups. They and the user's custom schemas come from the Directory API, which is called with a service
-//! account's key or with the server's own credentials.
+//! Fetches groups and custom schemas for Google Workspace, whose tokens have neither. They come from the Directory API, which is called with a service account's key or with the server's own credentials.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -18,8 +17,9 @@ use crate::cloud::{
 
 const API_NAME: &str = "the Google Workspace Directory API";
 const DIRECTORY_API_URL: &str = "https://admin.googleapis.com";
-const SCOPES: &str = "https://www.googleapis.com/auth/admin.directory.group.readonly https://www.googleapis.com/auth/admin.directory.user.readonly";
-/// Pages of groups for one login, of up to 200 groups each.
+const SCOPES: &str = "https://www.googleapis.com/auth/admin.directory.group.readonly \
+    https://www.googleapis.com/auth/admin.directory.user.readonly";
+/// Maximum number of pages, of up to 200 groups each, that one login reads.
 const MAX_PAGES: usize = 2_000;
 
 #[derive(Default, Deserialize)]
@@ -40,7 +40,7 @@ struct WorkspaceUser {
     custom_schemas: Map<String, Value>,
 }
 
-/// Finds what would fail every login, without calling Google.
+/// Checks for credential errors that would fail every login, without calling Google.
 pub(super) async fn check_credentials(
     cx: Cx<'_>,
     options: &JwtProviderOptions,
@@ -68,6 +68,7 @@ pub(super) async fn fetch_groups_and_schemas(
     if !wants_groups && !wants_schemas {
         return Ok(None);
     }
+
     let user = claims::user_claim(claims, role)
         .map_err(Failure::BadRequest)?
         .to_owned();
@@ -82,11 +83,12 @@ pub(super) async fn fetch_groups_and_schemas(
         let directory_user: WorkspaceUser = directory.get(&["users", &user], &query).await?;
         if let Some(claims) = claims.as_object_mut() {
             for (name, fields) in directory_user.custom_schemas {
-                // A claim that the provider has signed stays.
+                // Never overwrite a claim that the provider has signed.
                 claims.entry(name).or_insert(fields);
             }
         }
     }
+
     if !wants_groups {
         return Ok(None);
     }
@@ -126,15 +128,19 @@ impl<'a> WorkspaceDirectory<'a> {
     /// As in Vault, `gsuite_service_account` takes precedence over `impersonate_principal`.
     async fn open(cx: Cx<'_>, options: &'a JwtProviderOptions) -> Result<Self, CredentialsError> {
         let has_key = !options.gsuite_service_account.reveal().is_empty();
-        let impersonation =
-            (!has_key && !options.impersonate_principal.is_empty()).then(|| Impersonation {
+        let impersonation = if !has_key && !options.impersonate_principal.is_empty() {
+            Some(Impersonation {
                 principal: &options.impersonate_principal,
                 subject: &options.gsuite_admin_impersonate,
                 base_url: Some(options.api_url("")).filter(|url| !url.is_empty()),
-            });
+            })
+        } else {
+            None
+        };
         if let Some(Err(error)) = impersonation.as_ref().map(Impersonation::validate) {
             return misconfigured(&format!("impersonate_principal: {error}"));
         }
+
         let credentials = if has_key {
             configured_credentials(cx, options).await?
         } else {
@@ -169,10 +175,11 @@ impl<'a> WorkspaceDirectory<'a> {
         parse_response(API_NAME, &response)
     }
 
-    /// The groups of `user`, and level by level the groups of those.
+    /// Returns the groups of `user` and, breadth first up to `groups_recurse_max_depth`, the groups that contain those.
     async fn transitive_groups(&self, user: String) -> Result<Vec<String>, Failure> {
-        let (mut all_groups, mut members, mut pages_left) =
-            (BTreeSet::new(), vec![user], MAX_PAGES);
+        let mut all_groups = BTreeSet::new();
+        let mut members = vec![user];
+        let mut pages_left = MAX_PAGES;
         for _ in 0..=self.options.groups_recurse_max_depth {
             for member in std::mem::take(&mut members) {
                 let groups = self.direct_groups(&member, &mut pages_left).await?;
@@ -194,11 +201,13 @@ impl<'a> WorkspaceDirectory<'a> {
         member: &str,
         pages_left: &mut usize,
     ) -> Result<Vec<String>, Failure> {
-        let (mut groups, mut page_token) = (Vec::new(), String::new());
+        let mut groups = Vec::new();
+        let mut page_token = String::new();
         loop {
             let too_many = || {
                 Failure::Refused(format!(
-                    "failed to fetch groups: more than {MAX_PAGES} requests; lower groups_recurse_max_depth"
+                    "failed to fetch groups: more than {MAX_PAGES} requests; lower \
+                     groups_recurse_max_depth"
                 ))
             };
             *pages_left = pages_left.checked_sub(1).ok_or_else(too_many)?;
@@ -232,7 +241,7 @@ async fn configured_credentials(
         GoogleCredentials::from_json(key_or_path)
             .or_else(|error| misconfigured(&format!("gsuite_service_account: {error}")))?
     } else if !options.api_url.is_empty() {
-        // Whoever writes the settings would get access tokens for a key that they cannot read.
+        // Otherwise a caller who can write the configuration could obtain access tokens for a key that they cannot read.
         return misconfigured(
             "with api_url, gsuite_service_account must be the JSON key and not a path",
         );
@@ -248,13 +257,14 @@ async fn configured_credentials(
             .await
             .or_else(|_| misconfigured(reason))?
     };
+
     if !credentials.is_service_account_key() {
         return misconfigured("gsuite_service_account is not the JSON key of a service account");
     }
     Ok(credentials)
 }
 
-/// Application Default Credentials.
+/// Loads the server's Application Default Credentials.
 async fn server_credentials(
     cx: Cx<'_>,
     options: &JwtProviderOptions,

@@ -22,7 +22,7 @@ mod gsuite;
 #[cfg(test)]
 mod tests;
 
-/// Largest response of a provider's API, bytes.
+/// Size limit of a response from a provider's API.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
 /// The keys of `provider_config`.
@@ -44,7 +44,7 @@ struct JwtProviderOptions {
 }
 
 impl JwtProviderOptions {
-    /// Also returns the unknown keys. Without `provider` the others mean nothing.
+    /// Returns the options and the unknown keys. Without `provider`, every key is unknown.
     fn parse(config: &Map<String, Value>) -> Result<(Self, Vec<String>), Failure> {
         if !config.contains_key("provider") {
             return Ok((Self::default(), config.keys().cloned().collect()));
@@ -84,7 +84,7 @@ pub(super) async fn validate(
     validate_values(cx, config)
 }
 
-/// As [`check`], without loading credentials.
+/// Like [`validate`], but without loading credentials.
 pub(super) fn validate_values(
     cx: Cx<'_>,
     config: &Map<String, Value>,
@@ -100,6 +100,7 @@ pub(super) fn validate_values(
             )));
         }
     }
+
     let is_http = |url: Url| matches!(url.scheme(), "http" | "https");
     if !options.api_url.is_empty() && !options.api_url.parse().is_ok_and(is_http) {
         return Err(invalid_provider_config(
@@ -111,13 +112,19 @@ pub(super) fn validate_values(
         has_provider,
         cx.store.feature_level(),
     )?;
+
+    if unknown.is_empty() {
+        return Ok(None);
+    }
     let reason = if has_provider {
         "unknown keys"
     } else {
         "'provider' is not set"
     };
-    Ok((!unknown.is_empty())
-        .then(|| format!("provider_config: {reason}; ignored [{}]", unknown.join(" "))))
+    Ok(Some(format!(
+        "provider_config: {reason}; ignored [{}]",
+        unknown.join(" ")
+    )))
 }
 
 /// Removes what a read must not return.
@@ -125,7 +132,7 @@ pub(super) fn redact(config: &mut Map<String, Value>) {
     config.remove("gsuite_service_account");
 }
 
-/// Adds the provider's further claims, and returns the user's groups unless the role's `groups_claim` has them in the standard form.
+/// Adds the provider's additional claims, and returns the user's groups unless the role's `groups_claim` has them in the standard form.
 pub(super) async fn fetch_groups_and_claims(
     cx: Cx<'_>,
     config: &JwtAuthConfig,
@@ -145,6 +152,7 @@ pub(super) async fn fetch_groups_and_claims(
                 .collect(),
         )
     };
+
     match options.provider.as_str() {
         "gsuite" => {
             with_external_timeout(Box::pin(gsuite::fetch_groups_and_schemas(
@@ -167,7 +175,7 @@ fn unavailable(api: &str, error: &str) -> Failure {
     Failure::Away(format!("{api} is unavailable"))
 }
 
-/// The JSON response of `api`, which errors name.
+/// Sends `call` and parses its JSON response. `api` names the API in errors.
 async fn fetch_json<T: DeserializeOwned>(
     api: &str,
     call: OutboundRequest<'_>,
@@ -179,7 +187,7 @@ async fn fetch_json<T: DeserializeOwned>(
     )
 }
 
-/// An outage is a 5xx, and a refusal a 400.
+/// Parses a JSON response. An outage becomes a 5xx error, and a rejection a 400.
 fn parse_response<T: DeserializeOwned>(
     api: &str,
     response: &OutboundResponse,
