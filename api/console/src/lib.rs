@@ -1,18 +1,15 @@
 //! The console: HTML pages under `/ui` for people who use and run a cluster.
 //!
-//! In: a browser's requests, and an [`ConsoleApi`] that carries requests out as the person who is logged in. Out: whole pages, and events
-//! for their live parts.
+//! In: a browser's requests, and a [`ConsoleApi`] that executes API requests as the logged-in user. Out: complete pages, and events that update their live regions.
 //!
 //! Each folder uses only those after it: `pages`, `request`, `layout`, `client`.
 //!
 //! Invariants
-//! - Everything that a page shows or changes goes through [`ConsoleApi::show_capabilities_form`] with the user's own token: the same policies, limits and audit
-//!   records as for any other client. A DR secondary has no sessions: its forms take a token for one request.
-//!   This crate knows neither storage nor keys.
-//! - The token is in an encrypted cookie that no script can read ([`client::session`]). Any unsealed node can open it.
-//! - Only forms change something, and only forms of our own pages ([`cross_site`]).
-//! - A value of a secret is sent when it was asked for, never before.
-//! - Every page works without JavaScript; the one script that there is makes some of it quicker.
+//! - Everything that a page shows or changes goes through [`ConsoleApi::ask`] with the user's own token, so the same policies, limits and audit records apply as for any other client. A DR secondary has no sessions: its forms take a token for one request. This crate knows neither storage nor keys.
+//! - The token is in an encrypted cookie that no script can read ([`client::session`]). Any unsealed node can decrypt it.
+//! - Only forms change state, and only those of the console's own pages ([`cross_site`]).
+//! - A secret's value is sent to the browser only when the user requests it.
+//! - Every page works without JavaScript. The only script makes some tasks quicker.
 #![cfg_attr(
     test,
     allow(
@@ -54,7 +51,7 @@ use self::{
 #[allow(deprecated)]
 pub use crate::compat::root::*;
 
-/// All pages. Every request needs a [`SharedApi`] among its extensions.
+/// The routes of all pages. Every request needs a [`SharedApi`] among its extensions.
 pub fn router() -> Router {
     Router::new()
         .route("/", get(|| async { Redirect::temporary("/ui/") }))
@@ -105,7 +102,7 @@ pub fn router() -> Router {
         )
         .route(
             "/ui/cluster/leases",
-            get(cluster::list_leases).post(cluster::end_leases),
+            get(cluster::list_leases).post(cluster::revoke_leases),
         )
         .route("/ui/cluster/quotas", get(cluster::list_quotas))
         .route("/ui/cluster/snapshot", post(cluster::download_snapshot))

@@ -15,19 +15,30 @@ use crate::client::{
     session::{ConsoleSession, SessionKind},
 };
 
-/// An API that knows some answers, and says 403 to the rest.
+/// An API with canned responses. Any other request gets 403.
 #[derive(Default)]
 pub(crate) struct MockConsoleApi {
     responses: Vec<(ApiMethod, String, Value)>,
-    /// What was asked, with its body.
+    /// The method, path and body of each request received.
     pub(crate) requests: Mutex<Vec<(ApiMethod, String, Value)>>,
 }
 
 impl MockConsoleApi {
-    /// Somebody is logged in who may do everything at a store of version 2.
+    /// An API with one KV version 2 mount, at which the user has all capabilities.
     pub(crate) fn with_kv_mount() -> Self {
-        let mounts = json!({ "data": { "auth": {}, "secret": {
-                "secret/": { "type": "kv", "options": { "version": "2" }, "description": "", "seal_wrap": true } } } });
+        let mounts = json!({
+            "data": {
+                "auth": {},
+                "secret": {
+                    "secret/": {
+                        "type": "kv",
+                        "options": { "version": "2" },
+                        "description": "",
+                        "seal_wrap": true,
+                    },
+                },
+            },
+        });
         Self::default()
             .with_response(ApiMethod::Get, "sys/internal/ui/mounts", mounts)
             .with_response(
@@ -51,7 +62,8 @@ impl MockConsoleApi {
 impl ConsoleApi for MockConsoleApi {
     async fn ask(&self, request: ApiCall<'_>) -> ApiResponse {
         let body = request.body.cloned().unwrap_or_default();
-        let (method, path) = (request.method, request.path.to_owned());
+        let method = request.method;
+        let path = request.path.to_owned();
         self.requests.lock().unwrap().push((method, path, body));
         let mut responses = self.responses.iter();
         match responses
@@ -86,7 +98,7 @@ impl ConsoleApi for MockConsoleApi {
     }
 }
 
-/// What a logged-in browser gets.
+/// Sends a request as a logged-in browser. Returns the response, its body, and the API.
 pub(crate) async fn visit(
     api: MockConsoleApi,
     method: &str,

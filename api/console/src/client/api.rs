@@ -7,31 +7,31 @@ use axum::response::Response;
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
-/// The API, for the one request of a browser that it came with.
+/// The server's API, bound to one browser request.
 #[async_trait]
 pub trait ConsoleApi: Send + Sync + 'static {
-    /// Carries `asked` out as any client's request: token, policies, limits, audit.
+    /// Sends `request` to the API and returns its response. It is executed like any client's request, with the same token check, policies, limits and audit records.
     async fn ask(&self, request: ApiCall<'_>) -> ApiResponse;
-    /// As [`ConsoleApi::ask`], for an answer that is a file.
+    /// Like [`ConsoleApi::ask`], for a response that is a file.
     async fn download(&self, request: ApiCall<'_>) -> Result<Response, ApiResponse>;
-    /// A key that all nodes of the cluster make of `salt`, for cookies and the state of forms only; `None` while this node is sealed.
+    /// Derives a key from `salt` that is the same on all nodes of the cluster. It is only for cookies and form state. `None` while this node is sealed.
     fn cookie_key(&self, salt: &[u8; 16]) -> Option<Zeroizing<[u8; 32]>>;
-    /// The cluster's clock, milliseconds since the Unix epoch.
+    /// The cluster's clock, in milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
     /// Whether the cluster's feature level allows sessions to be stored on the server.
     fn stores_sessions(&self) -> bool {
         false
     }
-    /// The namespace that all requests go to; empty: each says it.
+    /// The namespace that all requests are sent to. If empty, each request names its own.
     fn namespace(&self) -> &str {
         ""
     }
 }
 
-/// Among the extensions of every request.
+/// The API handle that every request must have among its extensions.
 pub type SharedApi = Arc<dyn ConsoleApi>;
 
-/// What is to be done at a path.
+/// The operation of an API request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum ApiMethod {
@@ -45,35 +45,35 @@ pub enum ApiMethod {
 /// A request to the API.
 #[derive(Debug)]
 pub struct ApiCall<'a> {
-    /// What is to be done.
+    /// The operation.
     pub method: ApiMethod,
-    /// Where the path begins; empty: in the root namespace.
+    /// The namespace that `path` is relative to; empty for the root namespace.
     pub namespace: &'a str,
-    /// Below `/v1/`, decoded.
+    /// The path below `/v1/`, not percent-encoded.
     pub path: &'a str,
-    /// Parameters besides the path, as they are.
+    /// The query parameters, not percent-encoded.
     pub query: &'a [(&'a str, &'a str)],
-    /// Whose right it is.
+    /// The client token; `None` for an unauthenticated request.
     pub token: Option<&'a str>,
-    /// Fields of the body.
+    /// The JSON body.
     pub body: Option<&'a Value>,
-    /// Seconds for which the answer is to be wrapped.
+    /// The TTL for response wrapping, in seconds.
     pub wrap_ttl: Option<u64>,
-    /// What this node knows is enough, however old: there may be no leader.
+    /// Allows a stale read: this node may respond from its local state, however old, so that the request works without a leader.
     pub stale: bool,
 }
 
-/// What the API answered.
+/// A response of the API.
 #[derive(Clone, Default)]
 pub struct ApiResponse {
-    /// HTTP's status.
+    /// The HTTP status code.
     pub status: u16,
     /// The whole body; null if there is none.
     pub body: Value,
 }
 
 impl ApiResponse {
-    /// A request that was not sent.
+    /// An error response for a request that was not sent.
     #[must_use]
     pub fn error(status: u16, message: &str) -> Self {
         Self {
@@ -82,18 +82,18 @@ impl ApiResponse {
         }
     }
 
-    /// Whether it was done.
+    /// Whether the status is 2xx.
     #[must_use]
     pub fn is_ok(&self) -> bool {
         (200..300).contains(&self.status)
     }
 
-    /// Whether it says nothing about the request: the cluster is away, or busy.
+    /// Whether the cluster is unavailable or overloaded. Such a response says nothing about the request itself.
     pub(crate) fn is_unavailable(&self) -> bool {
         self.status == 429 || self.status >= 500
     }
 
-    /// The answer if it was done.
+    /// The response, if it is a success.
     pub(crate) fn ok(self) -> Option<Self> {
         self.is_ok().then_some(self)
     }
@@ -103,28 +103,29 @@ impl ApiResponse {
         json_field(json_field(&self.body, "data"), name)
     }
 
-    /// `data`, if it has any.
+    /// The `data` object, if there is one.
     pub(crate) fn data(&self) -> Option<&Map<String, Value>> {
         json_field(&self.body, "data").as_object()
     }
 
-    /// The names that a listing gave.
+    /// The keys of a list response.
     pub(crate) fn keys(&self) -> Vec<String> {
-        let keys = self.field("keys").as_array();
-        let keys = keys.into_iter().flatten();
-        keys.filter_map(|key| Some(key.as_str()?.to_owned()))
-            .collect()
+        let keys = json_strings(self.field("keys"));
+        keys.into_iter().map(str::to_owned).collect()
     }
 
-    /// Why it was not done, as the API says it.
+    /// The API's errors as one message for the user.
     pub(crate) fn error_message(&self) -> String {
         let errors = json_field(&self.body, "errors").as_array();
         let errors = errors.into_iter().flatten().filter_map(Value::as_str);
-        // Some are lists, as Go's clients write them: "1 error occurred:\n\t* …\n\n".
-        let lines = errors.flat_map(str::lines).map(str::trim);
-        let lines = lines.filter(|line| !line.is_empty() && !line.ends_with("occurred:"));
-        let lines = lines.map(|line| line.strip_prefix("* ").unwrap_or(line));
-        let text = lines.collect::<Vec<_>>().join("; ");
+        // Some errors are lists in Go's format: "1 error occurred:\n\t* …\n\n".
+        let messages: Vec<_> = errors
+            .flat_map(str::lines)
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.ends_with("occurred:"))
+            .map(|line| line.strip_prefix("* ").unwrap_or(line))
+            .collect();
+        let text = messages.join("; ");
         match (text.as_str(), self.status) {
             ("", 403) | ("permission denied", _) => "Your policies do not allow this.".to_owned(),
             ("permission denied; invalid token", _) => {
@@ -142,12 +143,12 @@ pub(crate) fn json_field<'v>(value: &'v Value, name: &str) -> &'v Value {
     value.get(name).unwrap_or(&Value::Null)
 }
 
-/// A field that is a text; empty if there is none.
+/// A string field of an object; empty if there is none.
 pub(crate) fn json_str<'v>(value: &'v Value, name: &str) -> &'v str {
     json_field(value, name).as_str().unwrap_or_default()
 }
 
-/// The texts of an array.
+/// The strings in an array.
 pub(crate) fn json_strings(value: &Value) -> Vec<&str> {
     let values = value.as_array().into_iter().flatten();
     values.filter_map(Value::as_str).collect()

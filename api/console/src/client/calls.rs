@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::api::{ApiCall, ApiMethod, ApiResponse, ConsoleApi};
 
-/// A request without anything special.
+/// A request without a namespace, query parameters, response wrapping or stale reads.
 pub(crate) fn new_request<'a>(
     token: Option<&'a str>,
     method: ApiMethod,
@@ -23,7 +23,7 @@ pub(crate) fn new_request<'a>(
     }
 }
 
-/// Asks without a body.
+/// Sends a [`new_request`] without a body.
 pub(crate) async fn send_without_body(
     api: &dyn ConsoleApi,
     token: Option<&str>,
@@ -33,7 +33,7 @@ pub(crate) async fn send_without_body(
     send(api, token, method, path, None).await
 }
 
-/// Asks with a body.
+/// Sends a [`new_request`].
 pub(crate) async fn send(
     api: &dyn ConsoleApi,
     token: Option<&str>,

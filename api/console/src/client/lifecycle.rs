@@ -1,7 +1,6 @@
 //! The server's side of a session: storing it, checking that it is still open, and closing it.
 //!
-//! Invariant: a session counts as open only if the server says so. An error is never a yes, or a thief could exhaust a quota to keep
-//! the response from coming.
+//! Invariant: a session counts as open only if the server confirms it. An error never counts as a confirmation, or a thief of the cookie could exhaust a quota to suppress the response.
 
 use std::time::Duration;
 
@@ -29,6 +28,7 @@ pub(crate) async fn store(
     if !api.stores_sessions() {
         return Ok(session);
     }
+
     let response = calls::send_without_body(
         api,
         Some(&session.token),
@@ -36,6 +36,7 @@ pub(crate) async fn store(
         CREATE_SESSION_PATH,
     )
     .await;
+
     let id = response.field("id").as_str();
     let id: Option<[u8; 16]> = id.and_then(|id| BASE64.decode(id).ok()?.try_into().ok());
     session.salt = id.ok_or_else(|| response.error_message())?;
@@ -48,7 +49,7 @@ pub(crate) async fn store(
     Ok(session)
 }
 
-/// Whether nobody has logged out of the session. `stale`: if no leader responds, what this node knows is enough.
+/// Whether the session has not been closed by a logout. With `allow_stale`, this node's local state is enough if no leader responds.
 pub(crate) async fn is_open(
     api: &dyn ConsoleApi,
     session: &ConsoleSession,
@@ -67,17 +68,19 @@ async fn check_open(
     session: &ConsoleSession,
     allow_stale: bool,
 ) -> Result<bool, ApiResponse> {
-    let (token, marker_path) = (Some(session.token.as_str()), session.marker_path());
+    let token = Some(session.token.as_str());
+    let marker_path = session.marker_path();
     let body = json!({ "id": session.id() });
     let request = match session.kind {
         SessionKind::OwnToken => return Ok(true),
-        // Its user can now log in to a session that logout closes.
+        // Once the server stores sessions, the user can log in again and get one that a logout closes.
         SessionKind::BorrowedTokenWithoutMarker => return Ok(!api.stores_sessions()),
         SessionKind::BorrowedToken => calls::new_request(token, ApiMethod::Get, &marker_path, None),
         SessionKind::StoredOwnToken | SessionKind::StoredBorrowedToken => {
             calls::new_request(token, ApiMethod::Post, LOOKUP_SESSION_PATH, Some(&body))
         }
     };
+
     let response = api
         .ask(ApiCall {
             stale: allow_stale,
@@ -91,7 +94,7 @@ async fn check_open(
     }
 }
 
-/// Closes the session without revoking its token. `false`: that has failed, or this kind of session cannot be closed so.
+/// Closes the session without revoking its token. Returns `false` if that failed, or if this kind of session cannot be closed that way.
 pub(crate) async fn close(api: &dyn ConsoleApi, session: &ConsoleSession) -> bool {
     match session.kind {
         SessionKind::OwnToken => false,
@@ -101,7 +104,7 @@ pub(crate) async fn close(api: &dyn ConsoleApi, session: &ConsoleSession) -> boo
             let deleted =
                 calls::send_without_body(api, token, ApiMethod::Delete, &session.marker_path())
                     .await;
-            // A refusal may mean that it was closed before, or that a policy is in the way.
+            // An error may mean that the session was already closed, or that a policy denies the request.
             deleted.is_ok() || matches!(check_open(api, session, false).await, Ok(false))
         }
         SessionKind::StoredOwnToken | SessionKind::StoredBorrowedToken => {

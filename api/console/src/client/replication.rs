@@ -5,7 +5,7 @@ use super::{
     calls,
 };
 
-/// The status. `api` must be in the root namespace.
+/// Reads the DR replication status. `api` must be in the root namespace.
 pub(crate) async fn status(api: &dyn ConsoleApi) -> ApiResponse {
     calls::send_without_body(api, None, ApiMethod::Get, "sys/replication/dr/status").await
 }

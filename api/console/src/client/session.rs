@@ -1,12 +1,10 @@
-//! Who is logged in: a token in a cookie that only nodes of the cluster can open.
+//! The session cookie: the user's token, encrypted so that only nodes of the cluster can read it.
 //!
-//! Cookie: base64url of `salt 16 | nonce 12 | ciphertext | tag 16`, AES-256-GCM under a key of its own, which every unsealed node makes
-//! of the salt. Inside: `until u64 BE, ms | kind u8 | token`.
+//! Cookie: base64url of `salt 16 | nonce 12 | ciphertext | tag 16`. It is encrypted with AES-256-GCM under its own key, which every unsealed node derives from the salt. Plaintext: `expires_at_ms u64 BE | kind u8 | token`.
 //!
 //! Invariants
-//! - A session ends with its token, at its own time, and at logout, whoever has a copy of the cookie then ([`lifecycle`](super::lifecycle)).
-//!   At feature level 1 there is one exception, [`SessionKind::BorrowedTokenWithoutMarker`].
-//! - No script reads the cookie, and no other site's form brings it along.
+//! - A session ends when it or its token expires, and at logout, for every copy of the cookie ([`lifecycle`](super::lifecycle)). At feature level 1 there is one exception, [`SessionKind::BorrowedTokenWithoutMarker`].
+//! - Scripts cannot read the cookie, and browsers do not send it with another site's form.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, Nonce, RandomizedNonceKey};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
@@ -15,45 +13,45 @@ use zeroize::Zeroizing;
 
 use super::api::ConsoleApi;
 
-/// Over HTTPS. The prefix has browsers refuse it from anybody but this very host.
+/// The cookie's name over HTTPS. Because of the prefix, browsers accept it only from this exact host.
 pub(crate) const HTTPS_COOKIE_NAME: &str = "__Host-strongroom";
-/// Over plain HTTP, as of a development server.
+/// The cookie's name over plain HTTP, as on a development server.
 pub(crate) const HTTP_COOKIE_NAME: &str = "strongroom";
-/// Binds the ciphertext to what it is for.
+/// Binds the ciphertext to its purpose.
 const SESSION_COOKIE_AAD: &[u8] = b"strongroom-console-session/1";
-/// Browsers keep no longer cookies.
+/// Browsers do not store longer cookies.
 const MAX_COOKIE_LEN: usize = 3_800;
-/// Sessions that are read from one request; a browser sends one cookie for HTTPS and one for HTTP.
+/// The maximum number of sessions read from one request. A browser sends one cookie for HTTPS and one for HTTP.
 const MAX_SESSIONS: usize = 4;
 
-/// How a session came to be, which says how it ends. The first three are created only at feature level 1.
+/// How a session was created, which determines how it is closed. The first three kinds are created only at feature level 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionKind {
-    /// Its token was made for it.
+    /// The token was issued for this session.
     OwnToken,
-    /// Its token is used elsewhere too. It is open while there is a mark in the token's cubbyhole.
+    /// The token is also used elsewhere. The session is open while a marker exists in the token's cubbyhole.
     BorrowedToken,
-    /// Its token has no cubbyhole to use, and is not the console's to revoke: copies of the cookie end by time only.
+    /// The token has no usable cubbyhole, and the console must not revoke it. Copies of the cookie work until they expire.
     BorrowedTokenWithoutMarker,
-    /// It is open while the server stores it. Its token was made for it.
+    /// The session is open while the server stores it. The token was issued for it.
     StoredOwnToken,
-    /// It is open while the server stores it. Its token is not the console's to revoke.
+    /// The session is open while the server stores it. The console must not revoke the token.
     StoredBorrowedToken,
 }
 
-/// What the cookie holds.
+/// The contents of the session cookie.
 #[derive(Clone)]
 pub(crate) struct ConsoleSession {
     pub(crate) token: Zeroizing<String>,
     pub(crate) kind: SessionKind,
     /// Milliseconds since the Unix epoch.
     pub(crate) expires_at_ms: u64,
-    /// Names it; the server generates that of a stored session.
+    /// Identifies the session. For a stored session, the server generates it.
     pub(crate) salt: [u8; 16],
 }
 
 impl ConsoleSession {
-    /// A new one.
+    /// A session with a random salt; `None` if the random number generator fails.
     pub(crate) fn new(token: &str, kind: SessionKind, expires_at_ms: u64) -> Option<Self> {
         Some(Self {
             token: Zeroizing::new(token.to_owned()),
@@ -63,12 +61,12 @@ impl ConsoleSession {
         })
     }
 
-    /// What the server knows it by.
+    /// The ID by which the server knows the session.
     pub(crate) fn id(&self) -> String {
         BASE64.encode(self.salt)
     }
 
-    /// Where the mark of a [`SessionKind::BorrowedToken`] session is.
+    /// The path of the marker of a [`SessionKind::BorrowedToken`] session.
     pub(crate) fn marker_path(&self) -> String {
         format!("cubbyhole/console/{}", self.id())
     }
@@ -109,21 +107,21 @@ impl ConsoleSession {
         (session.expires_at_ms > api.now_ms()).then_some(session)
     }
 
-    /// The session that a request's cookies say. It may have been closed.
+    /// The first unexpired session in a request's cookies. It may have been closed.
     pub(crate) fn from_headers(api: &dyn ConsoleApi, headers: &HeaderMap) -> Option<Self> {
         console_cookie_values(headers, "").find_map(|value| Self::decrypt(api, value))
     }
 
-    /// All sessions that a request's cookies say.
+    /// The unexpired sessions in a request's cookies, at most [`MAX_SESSIONS`].
     pub(crate) fn all_from_headers(api: &dyn ConsoleApi, headers: &HeaderMap) -> Vec<Self> {
         let sessions =
             console_cookie_values(headers, "").filter_map(|value| Self::decrypt(api, value));
         sessions.take(MAX_SESSIONS).collect()
     }
 
-    /// The header that gives the browser the cookie; `None`: the token is too long for one, or this node is sealed.
+    /// The `Set-Cookie` value for this session; `None` if the token is too long for a cookie, or this node is sealed.
     ///
-    /// `headers` are those of the request, whose `Origin` says how the browser reaches this server, whatever stands between.
+    /// `headers` are the request's. Its `Origin` shows whether the browser uses HTTPS, even behind a proxy.
     pub(crate) fn set_cookie_header(
         &self,
         api: &dyn ConsoleApi,
@@ -145,8 +143,9 @@ pub(crate) fn cookie_values(headers: &HeaderMap, name: String) -> impl Iterator<
     pairs.filter_map(move |pair| pair.trim().strip_prefix(name.as_str())?.strip_prefix('='))
 }
 
-/// The values of our cookie whose name ends with `suffix`. Any host of the same domain can set the plain one, and so slip its own session
-/// under somebody: it comes last, and does not count for what comes from a page of ours that was loaded by HTTPS.
+/// The values of the console's cookie whose name ends with `suffix`.
+///
+/// Any host of the same domain can set the plain HTTP cookie, and so plant its own session on a user. That cookie therefore comes last, and is ignored in requests from a console page that was loaded over HTTPS.
 pub(crate) fn console_cookie_values<'h>(
     headers: &'h HeaderMap,
     suffix: &str,
@@ -164,7 +163,7 @@ pub(crate) fn console_cookie_values<'h>(
     cookie_values(headers, format!("{HTTPS_COOKIE_NAME}{suffix}")).chain(http_values)
 }
 
-/// Random bytes that name something sealed, and make its key.
+/// Generates the random salt that identifies an encrypted value and from which its key is derived.
 pub(crate) fn generate_salt() -> Option<[u8; 16]> {
     let mut salt = [0; 16];
     if aws_lc_rs::try_fips_mode().is_ok() {
@@ -175,7 +174,7 @@ pub(crate) fn generate_salt() -> Option<[u8; 16]> {
     Some(salt)
 }
 
-/// Encrypts `text` so that only nodes of this cluster can read it, for `purpose` and nothing else. `None`: this node is sealed.
+/// Encrypts `plaintext` so that only nodes of this cluster can read it, and only for the purpose that `aad` names. `None` if this node is sealed.
 pub(crate) fn encrypt_value(
     api: &dyn ConsoleApi,
     aad: &[u8],
@@ -191,7 +190,7 @@ pub(crate) fn encrypt_value(
     Some(BASE64.encode(ciphertext))
 }
 
-/// The salt and the text of what [`seal`] gave.
+/// Decrypts the output of [`encrypt_value`], and returns the salt and the plaintext.
 pub(crate) fn decrypt_value(
     api: &dyn ConsoleApi,
     aad: &[u8],
@@ -212,14 +211,14 @@ pub(crate) fn decrypt_value(
     Some((*salt, plaintext))
 }
 
-/// The header that takes the cookie away.
+/// The `Set-Cookie` value that deletes the session cookie.
 pub(crate) fn clear_cookie_header(headers: &HeaderMap) -> Option<HeaderValue> {
     let (name, secure_attribute) = cookie_name_and_secure_attribute(headers);
     let cookie = format!("{name}=; Path=/; Max-Age=0; HttpOnly; SameSite=Lax{secure_attribute}");
     HeaderValue::from_str(&cookie).ok()
 }
 
-/// What the cookie is called, and its attribute `Secure` if it has one.
+/// The cookie's name, and its `Secure` attribute unless the request's origin is plain HTTP.
 pub(crate) fn cookie_name_and_secure_attribute(
     headers: &HeaderMap,
 ) -> (&'static str, &'static str) {

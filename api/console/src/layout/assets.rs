@@ -1,7 +1,6 @@
 //! The style sheet, the script and the icon.
 //!
-//! An address names the content by its hash, so that browsers keep a file for good. Behind a load balancer the page may come from a node
-//! of another version than the file: then the hash is not the file's, and the browser is told not to keep it.
+//! An asset's URL contains the hash of its content, so browsers can cache it indefinitely. Behind a load balancer, the page and the asset may come from nodes of different versions. The hash then does not match, and the browser is told not to cache the asset.
 
 pub(crate) struct Asset {
     pub(crate) name: &'static str,
@@ -39,7 +38,7 @@ pub(crate) static ASSETS: [Asset; 3] = [
     ),
 ];
 
-/// FNV-1a: it tells versions apart, and guards nothing.
+/// FNV-1a, which only distinguishes versions and has no security purpose.
 const fn fnv1a_hash(bytes: &[u8]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325;
     let mut rest = bytes;
@@ -50,7 +49,7 @@ const fn fnv1a_hash(bytes: &[u8]) -> u64 {
     hash
 }
 
-/// Where the file is.
+/// The URL of an asset, with its hash.
 pub(crate) fn asset_url(name: &str) -> String {
     let hash = ASSETS
         .iter()

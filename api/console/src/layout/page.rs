@@ -1,4 +1,4 @@
-//! What all pages have: the frame, messages, and the parts that they are built of. The markup is that of `assets/style.css`.
+//! The frame, messages and components that all pages share. The class names are those of `assets/style.css`.
 
 use axum::response::{IntoResponse, Redirect, Response};
 use http::{StatusCode, Uri, header};
@@ -7,7 +7,7 @@ use maud::{DOCTYPE, Markup, html};
 use super::assets;
 use crate::client::api::{ApiResponse, json_field, json_strings};
 
-/// Where in the console a page is.
+/// The entry of the main navigation that a page belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NavigationArea {
     Secrets,
@@ -15,7 +15,7 @@ pub(crate) enum NavigationArea {
     Cluster,
 }
 
-/// A page for anybody.
+/// A page that needs no session.
 pub(crate) fn unauthenticated_page(title: &str, status_text: &str, content: &Markup) -> Markup {
     let top_bar = html! {
         a.brand href="/ui/" { (logo()) "Strongroom" }
@@ -24,10 +24,13 @@ pub(crate) fn unauthenticated_page(title: &str, status_text: &str, content: &Mar
     html_document(title, &top_bar, content)
 }
 
-/// A page that only says something.
+/// A page with only a title and a message.
 pub(crate) fn message_page(title: &str, text: &str) -> Markup {
     let content = html! {
-        div.narrow { div.head { div { h1 { (title) } p { (text) } } } a.button href="/ui/" { "Go to the home page" } }
+        div.narrow {
+            div.head { div { h1 { (title) } p { (text) } } }
+            a.button href="/ui/" { "Go to the home page" }
+        }
     };
     unauthenticated_page(title, "", &content)
 }
@@ -58,7 +61,7 @@ pub(crate) fn logo() -> Markup {
     html! { svg viewBox="0 0 24 24" aria-hidden="true" { path d="M2 2h20v20H2zM7 7h10v10H7z" {} } }
 }
 
-/// The page for an address that leads nowhere.
+/// The page for an unknown URL.
 pub(crate) async fn not_found() -> (StatusCode, Markup) {
     let text = "There is no such page. Check the URL.";
     (StatusCode::NOT_FOUND, message_page("Page not found", text))
@@ -72,7 +75,7 @@ pub(crate) async fn fallback(uri: Uri) -> Response {
     }
 }
 
-/// What there is instead of the console where the configuration does not turn it on.
+/// The page that replaces the console if the configuration does not enable it.
 pub async fn disabled_page() -> impl IntoResponse {
     let headers = [(
         header::CONTENT_SECURITY_POLICY,
@@ -81,17 +84,25 @@ pub async fn disabled_page() -> impl IntoResponse {
     let page = html! {
         (DOCTYPE)
         html lang="en" {
-            head { meta charset="utf-8"; meta name="viewport" content="width=device-width"; title { "Strongroom" } }
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width";
+                title { "Strongroom" }
+            }
             body {
                 h1 { "The console is disabled on this node" }
-                p { "To enable it, set " code { "ui = true" } " in the node’s configuration and restart the node. The API is at " code { "/v1" } "." }
+                p {
+                    "To enable it, set " code { "ui = true" }
+                    " in the node’s configuration and restart the node. The API is at "
+                    code { "/v1" } "."
+                }
             }
         }
     };
     (StatusCode::NOT_FOUND, headers, page)
 }
 
-/// The same for whoever it is, while the node cannot say more.
+/// The page for an unavailable cluster. It is the same for every user.
 pub(crate) fn unavailable_page(response: &ApiResponse) -> Response {
     let text = format!("{} Reload the page in a moment.", response.error_message());
     (
@@ -108,19 +119,19 @@ pub(crate) fn error_status(response: &ApiResponse) -> StatusCode {
         .unwrap_or(StatusCode::BAD_GATEWAY)
 }
 
-/// What a message is about.
+/// The severity of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Severity {
-    /// It went well.
+    /// The operation succeeded.
     Success,
-    /// Look at this.
+    /// Something needs attention.
     Warning,
-    /// Something is wrong, or was not done.
+    /// Something is wrong, or the operation failed.
     Error,
 }
 
 impl Severity {
-    /// The class that colours it.
+    /// The CSS class that sets the color.
     pub(crate) fn css_class(self) -> &'static str {
         match self {
             Self::Success => "sound",
@@ -130,7 +141,7 @@ impl Severity {
     }
 }
 
-/// A message above what it is about.
+/// A message box with an icon.
 pub(crate) fn alert(severity: Severity, text: &Markup) -> Markup {
     let (icon, role) = match severity {
         Severity::Success => ("M3 10.5l4.5 4.5L17 5", "status"),
@@ -145,9 +156,13 @@ pub(crate) fn alert(severity: Severity, text: &Markup) -> Markup {
     }
 }
 
-/// The warnings of an answer.
+/// The warnings in a response body.
 pub(crate) fn warnings(body: &serde_json::Value) -> Markup {
-    html! { @for warning in json_strings(json_field(body, "warnings")) { (alert(Severity::Warning, &inline_code(warning))) } }
+    html! {
+        @for warning in json_strings(json_field(body, "warnings")) {
+            (alert(Severity::Warning, &inline_code(warning)))
+        }
+    }
 }
 
 /// A secret value that is hidden until the user shows it. The script's button copies it without showing it.
@@ -155,14 +170,18 @@ pub(crate) fn masked_value(name: &str, value: &str) -> Markup {
     html! {
         div.masked {
             details.cover {
-                summary { span.if-shut { "Show" } span.if-open { "Hide" } span.unseen { " " (name) } }
+                summary {
+                    span.if-shut { "Show" }
+                    span.if-open { "Hide" }
+                    span.unseen { " " (name) }
+                }
                 code data-copy { (value) }
             }
         }
     }
 }
 
-/// The folders above something, each a link.
+/// The heading `name`, below links to its ancestors. Each ancestor is a name and a URL.
 pub(crate) fn breadcrumb(ancestors: &[(String, String)], name: &str) -> Markup {
     html! {
         div.where {
@@ -176,7 +195,7 @@ pub(crate) fn breadcrumb(ancestors: &[(String, String)], name: &str) -> Markup {
     }
 }
 
-/// Tabs: name, address, and whether it is the open one.
+/// A tab bar. Each tab is a name, a URL, and whether it is the current one.
 pub(crate) fn tabs(label: &str, tabs: &[(&str, &str, bool)]) -> Markup {
     html! {
         nav.tabs aria-label=(label) {
@@ -187,7 +206,7 @@ pub(crate) fn tabs(label: &str, tabs: &[(&str, &str, bool)]) -> Markup {
     }
 }
 
-/// A description, in which names stand in backticks.
+/// Renders `text`, with the parts in backticks as code.
 pub(crate) fn inline_code(text: &str) -> Markup {
     html! {
         @for (index, part) in text.split('`').enumerate() {
@@ -199,7 +218,9 @@ pub(crate) fn inline_code(text: &str) -> Markup {
 /// A part of a page that the script keeps up to date.
 pub(crate) fn live_region(name: &str, content: &Markup) -> Markup {
     html! {
-        p.alert.look hidden data-lost role="status" { "Connection lost. The data shown may be out of date. Reconnecting automatically." }
+        p.alert.look hidden data-lost role="status" {
+            "Connection lost. The data shown may be out of date. Reconnecting automatically."
+        }
         div data-live={ "/ui/cluster/live?of=" (name) } { (content) }
     }
 }

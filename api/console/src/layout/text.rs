@@ -1,11 +1,11 @@
-//! How things are written for people: times, numbers, addresses.
+//! Formats times, numbers and URLs for display.
 
 use jiff::Timestamp;
 use maud::{Markup, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-/// What stands for itself in an address; RFC 3986 §2.3, and the slash.
+/// Encodes everything but the unreserved characters of RFC 3986 §2.3 and the slash.
 const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
@@ -13,19 +13,19 @@ const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~')
     .remove(b'/');
 
-/// `path` as it can stand in an address.
+/// Percent-encodes `path` for a URL, and keeps its slashes.
 pub(crate) fn percent_encode_path(path: &str) -> String {
     utf8_percent_encode(path, PATH_ENCODE_SET).to_string()
 }
 
-/// An address with parameters.
+/// Appends query parameters to `url`.
 pub(crate) fn with_query(url: &str, query: &[(&str, &str)]) -> String {
     let mut pairs = form_urlencoded::Serializer::new(String::new());
     pairs.extend_pairs(query);
     format!("{url}?{}", pairs.finish())
 }
 
-/// A moment that the API has written as RFC 3339. The script writes it in the reader's own time.
+/// Renders an RFC 3339 time. The script converts it to the browser's time zone.
 pub(crate) fn render_time(text: &str) -> Markup {
     let Ok(timestamp) = text.parse::<Timestamp>() else {
         return html! { (text) };
@@ -33,7 +33,7 @@ pub(crate) fn render_time(text: &str) -> Markup {
     html! { time datetime=(text) { (timestamp.strftime("%-d %b %Y, %H:%M")) " UTC" } }
 }
 
-/// A moment in milliseconds since the Unix epoch.
+/// Renders a time given in milliseconds since the Unix epoch.
 pub(crate) fn render_unix_ms(unix_ms: u64) -> Markup {
     let timestamp = i64::try_from(unix_ms).map(Timestamp::from_millisecond);
     match timestamp {
@@ -48,7 +48,7 @@ pub(crate) fn parse_unix_ms(text: &str) -> Option<u64> {
     u64::try_from(timestamp.as_millisecond()).ok()
 }
 
-/// A value of a secret: text as it is, anything else as JSON.
+/// A string as it is, and any other value as JSON.
 pub(crate) fn format_value(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -63,7 +63,7 @@ pub(crate) fn to_single_line(item: &str) -> String {
     item.replace(['\r', '\n'], "\u{fffd}")
 }
 
-/// Whether a connection URL has a password as a parameter. The API redacts only one that stands before the `@`.
+/// Whether a connection URL has a password as a parameter. The API redacts only a password before the `@`.
 pub(crate) fn has_password(url: &str) -> bool {
     let url = url.to_ascii_lowercase().replace([' ', '\''], "");
     let mut values = url.split("password=").skip(1);
@@ -75,7 +75,7 @@ pub(crate) fn pluralize(number: usize, singular: &str, plural: &str) -> String {
     format!("{number} {}", if number == 1 { singular } else { plural })
 }
 
-/// Seconds as people say them: `90 s`, `15 minutes`, `2 days`.
+/// Seconds, rounded down to a readable unit: `90 s`, `15 minutes`, `2 days`.
 pub(crate) fn format_rounded_duration(seconds: u64) -> String {
     let (number, singular, plural) = match seconds {
         0..120 => return format!("{seconds} s"),

@@ -4,7 +4,7 @@ use maud::Markup;
 
 use crate::{layout::page, request::user::ConsoleUser};
 
-/// The pages of this area that there are for the user: name and address.
+/// The name and URL of each tab that the user's capabilities allow.
 pub(super) fn visible_tabs(
     user: &ConsoleUser,
 ) -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -35,11 +35,12 @@ pub(super) fn visible_tabs(
             user.capabilities.allows_write("sys/capabilities/explain"),
         ),
     ];
+
     tabs.into_iter()
         .filter_map(|(name, url, is_visible)| is_visible.then_some((name, url)))
 }
 
-/// Its tabs, with the one that is open.
+/// Renders the tabs, with `current` selected.
 pub(super) fn render_access_tabs(user: &ConsoleUser, current: &str) -> Markup {
     let tabs: Vec<_> = visible_tabs(user)
         .map(|(name, url)| (name, url, name == current))

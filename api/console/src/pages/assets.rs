@@ -8,7 +8,7 @@ use http::{StatusCode, header};
 
 use crate::{layout::assets::ASSETS, request::params::QueryParams};
 
-/// Gives out a file.
+/// Serves an asset. It may be cached only if the URL has its hash.
 pub(crate) async fn serve_asset(
     Path(name): Path<String>,
     QueryParams(query): QueryParams,

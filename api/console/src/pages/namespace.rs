@@ -1,4 +1,4 @@
-//! Choosing a namespace.
+//! The page for selecting a namespace.
 
 use axum::response::{IntoResponse as _, Redirect};
 use http::{header, request::Parts};
@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// The page for choosing.
+/// Shows the form, with the child namespaces if the user is logged in.
 pub(crate) async fn show_selector(QueryParams(query): QueryParams, parts: Parts) -> PageResult {
     let api = namespaced_api(&parts)?;
     let children = match ConsoleSession::from_headers(&*api, &parts.headers) {
@@ -40,7 +40,7 @@ pub(crate) async fn show_selector(QueryParams(query): QueryParams, parts: Parts)
     Ok(render_selector(&*api, &children, query.get("to"), None).into_response())
 }
 
-/// Keeps the choice. Whether there is such a namespace, the next page finds out.
+/// Stores the selection in a cookie. The next page finds out whether the namespace exists.
 pub(crate) async fn select_namespace(parts: Parts, FormBody(params): FormBody) -> PageResult {
     let path = match params.get("namespace").trim().trim_matches('/') {
         "root" => "",

@@ -6,7 +6,10 @@ pub(super) const ROTATE_SEAL_PATH: &str = "sys/rotate/seal";
 pub(super) fn rotation_warning(path: &str) -> Option<&'static str> {
     match path {
         ROTATE_SEAL_PATH => Some(
-            "If the seal is an HSM, back up the new key with the HSM’s tools and make it available to every node. Existing key backups do not contain it. After the rotation, the cluster’s data and new snapshots depend on it. Keep the old key until the “HSM and keys” page shows that it may be destroyed.",
+            "If the seal is an HSM, back up the new key with the HSM’s tools and make it available \
+             to every node. Existing key backups do not contain it. After the rotation, the \
+             cluster’s data and new snapshots depend on it. Keep the old key until the “HSM and \
+             keys” page shows that it may be destroyed.",
         ),
         "sys/rotate" | "sys/rotate/keyring" | "sys/rotate/root" | "sys/rotate/cluster-ca" => {
             Some("This affects the whole cluster and cannot be undone.")

@@ -1,9 +1,8 @@
-//! One-time links: what was wrapped is shown to the first who asks, and to nobody else.
+//! One-time links: a wrapped secret is shown to the first person who unwraps it, and to nobody else.
 //!
 //! Invariants
-//! - The link's secret part stands behind a `#`, which browsers send to no server: it is in no log on the way. The script puts it into the
-//!   form; without JavaScript the reader pastes it.
-//! - Looking at the link opens nothing: programs that fetch links for a preview leave it as it is.
+//! - The wrapping token is in the link's fragment, which browsers send to no server, so it appears in no log on the way. The script copies it into the form; without JavaScript, the recipient pastes it.
+//! - Fetching the link unwraps nothing, so programs that generate link previews do not use it up.
 
 use axum::response::IntoResponse as _;
 use http::{HeaderMap, StatusCode, header, request::Parts};
@@ -25,27 +24,31 @@ use crate::{
     },
 };
 
-/// For how long a link can be valid, seconds.
+/// The lifetimes that a link can have.
 const WRAP_TTL_CHOICES_SECONDS: [u64; 4] = [900, 3_600, 86_400, 604_800];
 
-/// Asks for how long a link is to be valid.
+/// Renders the selector for a link's lifetime.
 pub(crate) fn render_ttl_field() -> Markup {
     html! {
         div.field {
             label for="ttl" { "Expires after" }
-            select #ttl name="ttl" { @for ttl in WRAP_TTL_CHOICES_SECONDS { option value=(ttl) { (text::format_rounded_duration(ttl)) } } }
+            select #ttl name="ttl" {
+                @for ttl in WRAP_TTL_CHOICES_SECONDS {
+                    option value=(ttl) { (text::format_rounded_duration(ttl)) }
+                }
+            }
         }
     }
 }
 
-/// What was chosen there.
+/// The lifetime selected in [`render_ttl_field`], in seconds; the shortest if the value is not one of the choices.
 pub(crate) fn selected_ttl(form: &FormParams) -> u64 {
     let ttl = form.get("ttl").parse().ok();
     ttl.filter(|ttl| WRAP_TTL_CHOICES_SECONDS.contains(ttl))
         .unwrap_or(WRAP_TTL_CHOICES_SECONDS[0])
 }
 
-/// The link to what `said` has wrapped.
+/// Renders the link for the wrapping token in `response`.
 pub(crate) fn render_one_time_link(
     response: &ApiResponse,
     headers: &HeaderMap,
@@ -58,21 +61,43 @@ pub(crate) fn render_one_time_link(
     html! {
         div.card {
             h2 { "One-time link" }
-            p { "Expires in " (text::format_rounded_duration(ttl)) ". Send it to one recipient. If it has already been used when they open it, someone else has read the secret." }
-            div.after { (page::masked_value("link", &format!("{}/ui/once#{token}", origin.unwrap_or_default()))) }
-            p.hint.after { "The link is shown only once. The part after “#” is the wrapping token, which also works with " code { "strongroom unwrap" } "." }
+            p {
+                "Expires in " (text::format_rounded_duration(ttl))
+                ". Send it to one recipient. If it has already been used when they open it, \
+                 someone else has read the secret."
+            }
+            div.after {
+                (page::masked_value(
+                    "link",
+                    &format!("{}/ui/once#{token}", origin.unwrap_or_default()),
+                ))
+            }
+            p.hint.after {
+                "The link is shown only once. The part after “#” is the wrapping token, which also \
+                 works with "
+                code { "strongroom unwrap" } "."
+            }
         }
     }
 }
 
-/// `/ui/wrap`: for what is in no store.
+/// `/ui/wrap`: the form for wrapping text that is not stored as a secret.
 pub(crate) async fn show_wrap_form(user: ConsoleUser) -> PageResult {
     let content = html! {
-        div.head { div { h1 { "Wrap a secret" } p { "Creates a one-time link with response wrapping. The text is stored until the link is opened or expires." } } }
+        div.head {
+            div {
+                h1 { "Wrap a secret" }
+                p {
+                    "Creates a one-time link with response wrapping. The text is stored until the \
+                     link is opened or expires."
+                }
+            }
+        }
         form.narrow-form method="post" action="/ui/wrap" {
             div.field {
                 label for="text" { "Text or JSON object" }
-                textarea.covered #text name="text" rows="6" placeholder=" " required autocomplete="off" spellcheck="false" {}
+                textarea.covered #text name="text" rows="6" placeholder=" " required
+                    autocomplete="off" spellcheck="false" {}
             }
             (render_ttl_field())
             div.actions { button.button.main { "Create link" } }
@@ -81,13 +106,14 @@ pub(crate) async fn show_wrap_form(user: ConsoleUser) -> PageResult {
     user.render_page("Wrap a secret", NavigationArea::Secrets, &content)
 }
 
-/// Wraps what was typed.
+/// Wraps the submitted text or JSON object.
 pub(crate) async fn wrap(
     user: ConsoleUser,
     headers: HeaderMap,
     FormBody(form): FormBody,
 ) -> PageResult {
-    let (text, ttl) = (form.get("text"), selected_ttl(&form));
+    let text = form.get("text");
+    let ttl = selected_ttl(&form);
     let body = serde_json::from_str(text).map_or_else(|_| json!({ "text": text }), Value::Object);
     let request = ApiCall {
         wrap_ttl: Some(ttl),
@@ -99,11 +125,14 @@ pub(crate) async fn wrap(
         )
     };
     let response = user.require_success(user.api.ask(request).await)?;
-    let content = html! { div.head { h1 { "Wrap a secret" } } (render_one_time_link(&response, &headers, ttl)) };
+    let content = html! {
+        div.head { h1 { "Wrap a secret" } }
+        (render_one_time_link(&response, &headers, ttl))
+    };
     user.render_page("Wrap a secret", NavigationArea::Secrets, &content)
 }
 
-/// The page that a link leads to.
+/// Shows the page that a one-time link leads to.
 pub(crate) async fn show_unwrap_form() -> Markup {
     render_unwrap_page(None)
 }
@@ -111,16 +140,24 @@ pub(crate) async fn show_unwrap_form() -> Markup {
 fn render_unwrap_page(error: Option<&str>) -> Markup {
     let content = html! {
         div.narrow {
-            div.head { div {
-                h1 { "Unwrap a secret" }
-                p { "A wrapped secret can be unwrapped only once. Be ready to store it." }
-            } }
-            @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Unwrapping failed. " } (reason) })) }
+            div.head {
+                div {
+                    h1 { "Unwrap a secret" }
+                    p { "A wrapped secret can be unwrapped only once. Be ready to store it." }
+                }
+            }
+            @if let Some(reason) = error {
+                (page::alert(Severity::Error, &html! { b { "Unwrapping failed. " } (reason) }))
+            }
             form.after method="post" action="/ui/once" {
                 div.field {
                     label for="token" { "Link or wrapping token" }
-                    input.path #token name="token" type="password" required autocomplete="off" autocapitalize="none" spellcheck="false" data-from-link aria-describedby="token-hint";
-                    p.hint #token-hint { "Paste the one-time link that you received, or a wrapping token." }
+                    input.path #token name="token" type="password" required autocomplete="off"
+                        autocapitalize="none" spellcheck="false" data-from-link
+                        aria-describedby="token-hint";
+                    p.hint #token-hint {
+                        "Paste the one-time link that you received, or a wrapping token."
+                    }
                 }
                 div.actions { button.button.main { "Unwrap" } }
             }
@@ -129,7 +166,7 @@ fn render_unwrap_page(error: Option<&str>) -> Markup {
     page::unauthenticated_page("Unwrap a secret", "", &content)
 }
 
-/// Takes out what is wrapped.
+/// Unwraps the submitted link or wrapping token, and shows the values.
 pub(crate) async fn unwrap_secret(parts: Parts, FormBody(params): FormBody) -> PageResult {
     let api = root_namespace_api(&parts)?;
     let token = params.get("token").trim();
@@ -139,25 +176,33 @@ pub(crate) async fn unwrap_secret(parts: Parts, FormBody(params): FormBody) -> P
     if !response.is_ok() {
         let reason = match response.status {
             400 | 403 if !replication::is_disabled_on_secondary(&response) => {
-                "The wrapping token is invalid, has expired or has already been used. If you are the only intended recipient, tell the sender: someone else may have read the secret."
+                "The wrapping token is invalid, has expired or has already been used. If you are \
+                 the only intended recipient, tell the sender: someone else may have read the \
+                 secret."
             }
             _ => &response.error_message(),
         };
         return Ok((StatusCode::BAD_REQUEST, render_unwrap_page(Some(reason))).into_response());
     }
+
     let content = html! {
         div.narrow {
-            div.head { div {
-                h1 { "Unwrapped secret" }
-                p { "Store these values now. They cannot be retrieved after you leave this page." }
-            } }
+            div.head {
+                div {
+                    h1 { "Unwrapped secret" }
+                    p {
+                        "Store these values now. They cannot be retrieved after you leave this \
+                         page."
+                    }
+                }
+            }
             (render_unwrapped_fields(&response.body))
         }
     };
     Ok(page::unauthenticated_page("Unwrapped secret", "", &content).into_response())
 }
 
-/// Whatever was wrapped: a secret of either version, a login, anything else.
+/// Renders the fields of any unwrapped response: a KV secret of either version, a login, or other data.
 fn render_unwrapped_fields(body: &Value) -> Markup {
     let empty = Map::new();
     let data = json_field(body, "data").as_object();
@@ -175,7 +220,7 @@ fn render_unwrapped_fields(body: &Value) -> Markup {
     }
 }
 
-/// A value that was asked for.
+/// Renders a secret value that the user has requested, unmasked.
 pub(crate) fn render_revealed_value(name: &str, value: &Value) -> Markup {
     html! {
         details.cover open {

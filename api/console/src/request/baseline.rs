@@ -73,12 +73,19 @@ pub(crate) fn render_input(
     user: &ConsoleUser,
     texts: impl IntoIterator<Item = (impl Into<String>, impl AsRef<str>)>,
 ) -> Markup {
-    html! { input type="hidden" name=(LOADED_DIGESTS_INPUT) value=(FieldDigests::from_texts(texts).encrypt(user)); }
+    html! {
+        input type="hidden" name=(LOADED_DIGESTS_INPUT)
+            value=(FieldDigests::from_texts(texts).encrypt(user));
+    }
 }
 
 /// The hidden input of a submitted form that is shown again.
 pub(crate) fn render_resubmitted_input(form: &FormParams) -> Markup {
-    html! { @if form.has(LOADED_DIGESTS_INPUT) { input type="hidden" name=(LOADED_DIGESTS_INPUT) value=(form.get(LOADED_DIGESTS_INPUT)); } }
+    html! {
+        @if form.has(LOADED_DIGESTS_INPUT) {
+            input type="hidden" name=(LOADED_DIGESTS_INPUT) value=(form.get(LOADED_DIGESTS_INPUT));
+        }
+    }
 }
 
 /// A value that a form is about to write.
@@ -86,7 +93,7 @@ pub(crate) struct FieldEdit {
     pub(crate) name: String,
     pub(crate) label: String,
     pub(crate) submitted: String,
-    /// What is stored now.
+    /// The value that is stored now.
     pub(crate) current: String,
     /// Whether a conflict must leave `current` out of the page.
     pub(crate) is_secret: bool,
@@ -158,15 +165,18 @@ impl Baseline {
         if conflicts.iter().all(is_confirmed) {
             return Ok(());
         }
+
         let cause = match self.loaded {
             Some(_) => "Someone else changed these values after the form was opened",
             None => "This form is out of date, so the console cannot tell who changed these values",
         };
         let labels: Vec<_> = conflicts.iter().map(|edit| edit.label.as_str()).collect();
         let reason = format!(
-            "{cause}: {}. Your input is kept below. Open the form again to start from the current values, or confirm that your input replaces them.",
+            "{cause}: {}. Your input is kept below. Open the form again to start from the current \
+             values, or confirm that your input replaces them.",
             labels.join(", ")
         );
+
         let digests = FieldDigests::from_texts(
             conflicts
                 .iter()
@@ -174,16 +184,27 @@ impl Baseline {
         );
         let details = html! {
             div.field {
-                dl.facts { @for edit in &conflicts {
-                    dt { (edit.label) " (current)" }
-                    dd {
-                        @if edit.current.is_empty() { "Not set" }
-                        @else if edit.is_secret { "Not shown" }
-                        @else if has_password(&edit.current) { (page::masked_value(&edit.label, &edit.current)) }
-                        @else { pre.path.lines { (edit.current) } }
+                dl.facts {
+                    @for edit in &conflicts {
+                        dt { (edit.label) " (current)" }
+                        dd {
+                            @if edit.current.is_empty() {
+                                "Not set"
+                            } @else if edit.is_secret {
+                                "Not shown"
+                            } @else if has_password(&edit.current) {
+                                (page::masked_value(&edit.label, &edit.current))
+                            } @else {
+                                pre.path.lines { (edit.current) }
+                            }
+                        }
                     }
-                } }
-                label.tick.after { input type="checkbox" name=(CONFIRMED_DIGESTS_INPUT) value=(digests.encrypt(user)); span { "Replace the current values with my input" } }
+                }
+                label.tick.after {
+                    input type="checkbox" name=(CONFIRMED_DIGESTS_INPUT)
+                        value=(digests.encrypt(user));
+                    span { "Replace the current values with my input" }
+                }
             }
         };
         Err(FormSaveError { reason, details })

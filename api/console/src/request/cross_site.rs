@@ -1,10 +1,9 @@
 //! Protection against cross-site requests: they may neither change nor reveal anything.
 //!
 //! Invariants
-//! - A form counts only if the browser says that one of our own pages sent it: by `Sec-Fetch-Site`, which pages cannot set, or, where
-//!   that is not sent (plain HTTP, old browsers), by an `Origin` that is where the request went.
-//! - A link on another site leads to a page, never to a value: parameters that it brings along are dropped.
-//! - No page can be put into another one, and none runs a script that is not ours.
+//! - A form is accepted only if the browser says that a console page sent it. The evidence is `Sec-Fetch-Site`, which pages cannot set, or, where that is not sent (plain HTTP, old browsers), an `Origin` that matches the request's host.
+//! - A link on another site leads to a page, never to a secret value: its query parameters are dropped.
+//! - No page can be framed, and none runs a script other than the console's.
 //!
 //! Source: W3C Fetch Metadata Request Headers; OWASP, Cross-Site Request Forgery Prevention.
 
@@ -18,17 +17,19 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use super::oidc::accepts_cross_site_query;
 use crate::layout::page;
 
-/// Only our own style sheet and script, no frames, no forms to elsewhere. No script can turn text into markup but where the script
-/// says so by name.
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; form-action 'self'; \
-     frame-ancestors 'none'; base-uri 'none'; require-trusted-types-for 'script'; trusted-types strongroom";
+/// Allows only the console's own style sheet and script, no frames, and no forms to other sites. Scripts can turn text into markup only through the Trusted Types policy `strongroom`.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; \
+                                       connect-src 'self'; img-src 'self'; form-action 'self'; \
+                                       frame-ancestors 'none'; base-uri 'none'; \
+                                       require-trusted-types-for 'script'; trusted-types \
+                                       strongroom";
 
-/// Sent with every page, unless it says otherwise.
+/// Added to every response, unless the handler has set the header.
 const SECURITY_HEADERS: [(HeaderName, &str); 7] = [
     (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (header::X_FRAME_OPTIONS, "DENY"),
-    // Not `no-referrer`: browsers would then hide where a form of ours comes from.
+    // Not `no-referrer`: browsers would then hide the origin of the console's own forms.
     (header::REFERRER_POLICY, "same-origin"),
     (header::CACHE_CONTROL, "no-store"),
     (
@@ -41,16 +42,19 @@ const SECURITY_HEADERS: [(HeaderName, &str); 7] = [
     ),
 ];
 
-/// Stands in front of every page.
+/// The middleware in front of every page.
 pub(crate) async fn protect_from_cross_site_requests(request: Request, next: Next) -> Response {
     let mut response = match classify_request(request.method(), request.uri(), request.headers()) {
         CrossSiteDecision::Allow => next.run(request).await,
-        CrossSiteDecision::RedirectWithoutQuery => Redirect::to(request.uri().path()).into_response(),
+        CrossSiteDecision::RedirectWithoutQuery => {
+            Redirect::to(request.uri().path()).into_response()
+        }
         CrossSiteDecision::Reject => (
             StatusCode::FORBIDDEN,
             page::message_page(
                 "Cross-site request rejected",
-                "This request was not sent by this console. Another site may have tried to act on your behalf. Nothing was changed. Open the page directly and try again.",
+                "This request was not sent by this console. Another site may have tried to act on \
+                 your behalf. Nothing was changed. Open the page directly and try again.",
             ),
         )
             .into_response(),
@@ -65,7 +69,7 @@ pub(crate) async fn protect_from_cross_site_requests(request: Request, next: Nex
 #[derive(Debug, PartialEq, Eq)]
 enum CrossSiteDecision {
     Allow,
-    /// A link from elsewhere: the page, and nothing more.
+    /// A link from another site: load the page without its query parameters.
     RedirectWithoutQuery,
     Reject,
 }
@@ -78,7 +82,7 @@ fn classify_request(method: &Method, uri: &Uri, headers: &HeaderMap) -> CrossSit
             fetch_site.is_some_and(|fetch_site| !matches!(fetch_site, "same-origin" | "none"));
         return match is_cross_site {
             false => CrossSiteDecision::Allow,
-            // A page may lead here. It may not have a look at what is here, as an image or by a script.
+            // Another site may navigate here, but may not load the response as an image or from a script.
             true if header_value("sec-fetch-mode") != Some("navigate") => CrossSiteDecision::Reject,
             true if uri.query().is_some() && !accepts_cross_site_query(uri.path()) => {
                 CrossSiteDecision::RedirectWithoutQuery
@@ -86,6 +90,7 @@ fn classify_request(method: &Method, uri: &Uri, headers: &HeaderMap) -> CrossSit
             true => CrossSiteDecision::Allow,
         };
     }
+
     let is_same_origin = match fetch_site {
         Some(fetch_site) => fetch_site == "same-origin",
         None => {

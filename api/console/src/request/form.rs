@@ -9,7 +9,7 @@ use axum::{
 use super::{namespace, outcome::EarlyResponse, params::FormParams};
 use crate::layout::page;
 
-/// What a form sends.
+/// The fields of a submitted form.
 pub(crate) struct FormBody(pub(crate) FormParams);
 
 impl<S: Send + Sync> FromRequest<S> for FormBody {
@@ -29,6 +29,7 @@ impl<S: Send + Sync> FromRequest<S> for FormBody {
             );
             EarlyResponse::new((rejection.into_response().status(), error_page))
         })?;
+
         let mut pairs = FormParams::parse(&body);
         if is_namespaced && pairs.get(namespace::NAMESPACE_INPUT) != selected_namespace {
             return Err(namespace::namespace_changed_page());

@@ -1,4 +1,4 @@
-//! The frame of a logged-in user's pages, and the parts that depend on who it is.
+//! The frame of a logged-in user's pages, and the components that depend on the user.
 
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
@@ -22,7 +22,7 @@ const AREAS: [(NavigationArea, &str, &str); 3] = [
     (NavigationArea::Cluster, "Cluster", "/ui/cluster"),
 ];
 
-/// A page for somebody who is logged in.
+/// Renders a page with the navigation and the user's menu.
 pub(crate) fn render(
     user: &ConsoleUser,
     title: &str,
@@ -65,7 +65,7 @@ fn render_user_menu(user: &ConsoleUser) -> Markup {
     }
 }
 
-/// Why something was not done, for somebody who is logged in.
+/// Renders the error of a failed API request for a logged-in user.
 pub(crate) fn render_error_page(user: &ConsoleUser, api_response: &ApiResponse) -> Response {
     let title = match api_response.status {
         403 => "Permission denied",
@@ -82,6 +82,7 @@ pub(crate) fn render_error_page(user: &ConsoleUser, api_response: &ApiResponse) 
             }
         }
     };
+
     let area = match user.uri.path() {
         path if path.starts_with("/ui/cluster") => NavigationArea::Cluster,
         path if path.starts_with("/ui/access") => NavigationArea::Access,
@@ -92,14 +93,18 @@ pub(crate) fn render_error_page(user: &ConsoleUser, api_response: &ApiResponse) 
     response
 }
 
-/// How a store protects what is in it.
+/// A badge that shows how a mount's data is encrypted, or that it is being rewrapped.
 pub(crate) fn render_protection_badge(user: &ConsoleUser, mount: &VisibleMount) -> Markup {
     html! {
-            @if mount.is_rewrapping { span.badge.look { "Rewrapping" } } @else { (render_encryption_badge(user, mount.is_seal_wrapped)) }
+        @if mount.is_rewrapping {
+            span.badge.look { "Rewrapping" }
+        } @else {
+            (render_encryption_badge(user, mount.is_seal_wrapped))
+        }
     }
 }
 
-/// One layer of encryption, or two.
+/// A badge that shows the layers of encryption: the barrier alone, or with seal wrap.
 pub(crate) fn render_encryption_badge(user: &ConsoleUser, is_seal_wrapped: bool) -> Markup {
     html! {
         @match (is_seal_wrapped, user.has_hsm) {
@@ -111,7 +116,7 @@ pub(crate) fn render_encryption_badge(user: &ConsoleUser, is_seal_wrapped: bool)
 }
 
 impl ConsoleUser {
-    /// `said`, or a page that says why it is no success.
+    /// Returns `response` if it is a success, and its error page otherwise.
     pub(crate) fn require_success(
         &self,
         response: ApiResponse,
@@ -123,12 +128,12 @@ impl ConsoleUser {
         }
     }
 
-    /// A page that says why something was not done.
+    /// The error page for a failed API request.
     pub(crate) fn error_page(&self, api_response: &ApiResponse) -> EarlyResponse {
         EarlyResponse::new(render_error_page(self, api_response))
     }
 
-    /// A page of these contents.
+    /// Renders `content` in the user's frame.
     pub(crate) fn render_page(
         &self,
         title: &str,

@@ -1,8 +1,8 @@
-//! The namespace that a browser works in: chosen on a page, kept in a cookie, and named in all that its pages ask the API.
+//! The namespace that a browser works in. It is selected on a page, stored in a cookie, and added to every API request.
 //!
 //! Invariants
-//! - The choice gives no right, and is made by a form of ours only: no link can have somebody type a password into another namespace.
-//! - A form counts only in the namespace that its page showed: another tab may have chosen another one since.
+//! - The selection grants no capability, and only a console form can change it, so a link cannot make a user type a password into another namespace.
+//! - A form is accepted only in the namespace that its page showed, because another tab may have selected a different one since.
 
 use std::sync::Arc;
 
@@ -21,16 +21,16 @@ use crate::{
     layout::page::{self, Severity},
 };
 
-/// In which a form says its page's namespace.
+/// The hidden input in which a form names the namespace of its page.
 pub(crate) const NAMESPACE_INPUT: &str = "shown-in-namespace";
-/// Lists the namespaces that somebody can go to.
+/// Lists the child namespaces that the user can enter.
 pub(crate) const CHILD_NAMESPACES_PATH: &str = "sys/internal/ui/namespaces";
-/// Makes this cookie's name of the session's.
+/// Appended to the session cookie's name to form this cookie's.
 pub(crate) const NAMESPACE_COOKIE_SUFFIX: &str = "-namespace";
-/// As the API has it, bytes.
+/// The API's limit, in bytes.
 const MAX_NAMESPACE_PATH_LEN: usize = 256;
 
-/// Whether it can stand in a cookie and in a header.
+/// Whether `path` is safe in a cookie and in a header.
 pub(crate) fn is_valid_path(path: &str) -> bool {
     path.len() < MAX_NAMESPACE_PATH_LEN
         && path
@@ -38,14 +38,14 @@ pub(crate) fn is_valid_path(path: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte))
 }
 
-/// What a request's cookies say, without a slash at its end; empty: the root.
+/// The namespace in a request's cookies, without a trailing slash; empty for the root namespace.
 pub(crate) fn selected_namespace(headers: &HeaderMap) -> &str {
     session::console_cookie_values(headers, NAMESPACE_COOKIE_SUFFIX)
         .find(|path| is_valid_path(path))
         .unwrap_or_default()
 }
 
-/// `api` in the chosen namespace; at the address of an OpenID Connect provider, in that provider's.
+/// Binds `api` to the selected namespace or, at the URL of an OpenID Connect provider, to that provider's.
 pub(crate) fn scope_to_namespace(api: SharedApi, parts: &Parts) -> SharedApi {
     let provider = oidc::parse_authorize_url(parts.uri.path());
     let namespace = provider
@@ -101,7 +101,7 @@ impl ConsoleApi for NamespacedConsoleApi {
     }
 }
 
-/// Says where somebody is.
+/// The label that shows the current namespace.
 pub(crate) fn label(api: &dyn ConsoleApi) -> String {
     match api.namespace() {
         "" => "Namespace: root".to_owned(),
@@ -109,7 +109,7 @@ pub(crate) fn label(api: &dyn ConsoleApi) -> String {
     }
 }
 
-/// Gives all forms of a page [`NAMESPACE_INPUT`], so that none can forget it. Text is escaped: only the end of a form looks like one.
+/// Adds [`NAMESPACE_INPUT`] to all forms of a page, so that none can omit it. Text is escaped, so `</form>` occurs only at the end of a form.
 pub(crate) fn add_namespace_to_forms(api: &dyn ConsoleApi, page: Markup) -> Markup {
     if api.namespace().is_empty() {
         return page;
@@ -118,7 +118,7 @@ pub(crate) fn add_namespace_to_forms(api: &dyn ConsoleApi, page: Markup) -> Mark
     PreEscaped(page.0.replace("</form>", &format!("{}</form>", field.0)))
 }
 
-/// The answer to a form of another namespace than the chosen one.
+/// The response to a form from a namespace other than the selected one.
 pub(crate) fn namespace_changed_page() -> EarlyResponse {
     let text = "Another namespace was selected after this form was loaded. Nothing was changed.";
     EarlyResponse::new((
@@ -127,7 +127,7 @@ pub(crate) fn namespace_changed_page() -> EarlyResponse {
     ))
 }
 
-/// Lets somebody choose again, because a namespace cannot be entered.
+/// Shows the selector again, with the reason why a namespace cannot be entered.
 pub(crate) fn namespace_error_page(api: &dyn ConsoleApi, reason: &str) -> EarlyResponse {
     EarlyResponse::new((
         StatusCode::BAD_REQUEST,
@@ -144,21 +144,38 @@ pub(crate) fn render_selector(
     let current_namespace = api.namespace();
     let content = html! {
         div.narrow {
-            div.head { div { h1 { "Select a namespace" } p { "Each namespace has its own secrets engines, policies and auth methods." } } }
-            @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Cannot open the namespace. " } (reason) })) }
+            div.head {
+                div {
+                    h1 { "Select a namespace" }
+                    p { "Each namespace has its own secrets engines, policies and auth methods." }
+                }
+            }
+            @if let Some(reason) = error {
+                (page::alert(Severity::Error, &html! {
+                    b { "Cannot open the namespace. " }
+                    (reason)
+                }))
+            }
             form.after method="post" action="/ui/namespace" {
                 input type="hidden" name="to" value=(return_url);
                 div.field {
                     label for="namespace" { "Namespace path" }
-                    input.path #namespace name="namespace" value=(current_namespace) autocapitalize="none" spellcheck="false" aria-describedby="namespace-hint";
-                    p.hint #namespace-hint { "For example, retail/shop. Leave empty for the root namespace." }
+                    input.path #namespace name="namespace" value=(current_namespace)
+                        autocapitalize="none" spellcheck="false" aria-describedby="namespace-hint";
+                    p.hint #namespace-hint {
+                        "For example, retail/shop. Leave empty for the root namespace."
+                    }
                 }
                 div.actions { button.button.main { "Switch namespace" } }
             }
             @if !children.is_empty() {
                 h2.after { "Child namespaces" }
                 form.actions method="post" action="/ui/namespace" {
-                    @for name in children { button.button name="namespace" value={ (current_namespace) "/" (name) } { (name) } }
+                    @for name in children {
+                        button.button name="namespace" value={ (current_namespace) "/" (name) } {
+                            (name)
+                        }
+                    }
                 }
             }
         }
@@ -166,12 +183,12 @@ pub(crate) fn render_selector(
     page::unauthenticated_page("Select a namespace", &label(api), &content)
 }
 
-/// The API that came with the request, in the namespace that it is for.
+/// The request's API handle, bound to the request's namespace.
 pub(crate) fn namespaced_api(parts: &Parts) -> Result<SharedApi, EarlyResponse> {
     Ok(scope_to_namespace(root_namespace_api(parts)?, parts))
 }
 
-/// The same in the root namespace, from where any token finds its own.
+/// The request's API handle in the root namespace, from which a token of any namespace is resolved.
 pub(crate) fn root_namespace_api(parts: &Parts) -> Result<SharedApi, EarlyResponse> {
     parts.extensions.get::<SharedApi>().cloned().ok_or_else(|| {
         let error_page =

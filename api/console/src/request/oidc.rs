@@ -2,7 +2,7 @@
 
 use http::Uri;
 
-/// Whether other sites send browsers here with parameters: identity providers back, and programs whose users are to log in.
+/// Whether other sites may send browsers to `path` with parameters: identity providers to the callback, and applications to the authorization endpoint.
 pub(crate) fn accepts_cross_site_query(path: &str) -> bool {
     path.starts_with("/ui/vault/auth/") && path.ends_with("/oidc/callback")
         || is_authorize_url(path)
@@ -12,17 +12,17 @@ fn is_authorize_url(path: &str) -> bool {
     parse_authorize_url(path).is_some()
 }
 
-/// Namespace and name of the provider whose address for logging in this is.
+/// The namespace and provider name in the URL of an authorization endpoint.
 pub(crate) fn parse_authorize_url(path: &str) -> Option<(&str, &str)> {
     let provider_path = path.strip_prefix("/ui/vault")?.strip_suffix("/authorize")?;
     let (namespace, name) = provider_path.split_once("/identity/oidc/provider/")?;
     (!name.contains('/')).then_some((namespace.trim_start_matches('/'), name))
 }
 
-/// Where somebody who has to log in first goes on afterwards.
+/// The URL to return to after a login. Only an authorization request keeps its query.
 pub(crate) fn return_url_after_login(uri: &Uri) -> String {
-    match uri.query().filter(|_| is_authorize_url(uri.path())) {
-        Some(query) => format!("{}?{query}", uri.path()),
-        None => uri.path().to_owned(),
+    match uri.query() {
+        Some(query) if is_authorize_url(uri.path()) => format!("{}?{query}", uri.path()),
+        Some(_) | None => uri.path().to_owned(),
     }
 }

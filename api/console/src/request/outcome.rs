@@ -1,18 +1,18 @@
-//! How a page's handler returns.
+//! The return types of page handlers.
 
 use axum::response::{IntoResponse, Redirect, Response};
 
 use crate::layout::text::with_query;
 
-/// What a page ends with.
+/// The result of a page handler.
 pub(crate) type PageResult = Result<Response, EarlyResponse>;
 
-/// Why a request does not end as its page had in mind.
+/// A response that ends a handler early, in place of its page.
 #[derive(Debug)]
 pub(crate) enum EarlyResponse {
-    /// Log in first, then come back to this address.
+    /// Redirects to the login page, which then returns to this URL.
     RedirectToLogin(String),
-    /// Something else is shown.
+    /// Another response, such as an error page.
     Page(Box<Response>),
 }
 

@@ -3,17 +3,16 @@
 use axum::extract::FromRequestParts;
 use http::{Uri, request::Parts};
 
-/// Names and values, as a form or an address has them; a name may come more than once.
+/// The name-value pairs of a form or a query string. A name may occur more than once.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FormParams(pub(super) Vec<(String, String)>);
 
 impl FormParams {
-    /// What stands behind an address's `?`.
+    /// Parses the query string of `uri`.
     pub(crate) fn from_query(uri: &Uri) -> Self {
         Self::parse(uri.query().unwrap_or_default().as_bytes())
     }
 
-    /// These.
     pub(crate) fn from_pairs(pairs: &[(&str, &str)]) -> Self {
         let pairs = pairs.iter();
         let pairs = pairs.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
@@ -36,7 +35,7 @@ impl FormParams {
         self.get_all(name).next().unwrap_or_default()
     }
 
-    /// The first value of this name, if it says anything.
+    /// The first value of this name, trimmed, unless that is empty.
     pub(crate) fn get_non_empty(&self, name: &str) -> Option<&str> {
         Some(self.get(name).trim()).filter(|value| !value.is_empty())
     }
@@ -59,7 +58,7 @@ impl FormParams {
     }
 }
 
-/// What stands behind the `?`.
+/// Extracts the query parameters of a request.
 pub(crate) struct QueryParams(pub(crate) FormParams);
 
 impl<S: Sync> FromRequestParts<S> for QueryParams {

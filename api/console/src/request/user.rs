@@ -1,7 +1,6 @@
 //! The logged-in user, as looked up before a page is rendered.
 //!
-//! Some questions are asked at once for every page: who it is, which mounts they may see (which also says whether the token is still
-//! valid: it needs no right), and what they may do.
+//! Every page starts with concurrent requests for the user's token, capabilities and visible mounts. The request for mounts needs no capability, so it also shows whether the token is still valid.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +16,7 @@ use super::{
 };
 use crate::{
     client::{
-        api::{ApiCall, ApiMethod, ApiResponse, SharedApi, json_field},
+        api::{ApiCall, ApiMethod, ApiResponse, SharedApi, json_field, json_strings},
         calls, lifecycle, replication,
         session::ConsoleSession,
     },
@@ -27,7 +26,7 @@ use crate::{
     },
 };
 
-/// What decides which areas are shown: who may do one of these sees it.
+/// The access area is shown to a user with a capability at one of these paths.
 const ACCESS_AREA_PATHS: [&str; 5] = [
     "sys/policies/acl/",
     "sys/auth",
@@ -35,6 +34,7 @@ const ACCESS_AREA_PATHS: [&str; 5] = [
     "sys/namespaces/",
     "sys/capabilities/explain",
 ];
+/// The cluster area is shown to a user with a capability at one of these paths.
 const CLUSTER_AREA_PATHS: [&str; 10] = [
     "sys/nodes",
     "sys/storage/raft/autopilot/state",
@@ -58,62 +58,62 @@ pub(crate) const DISASTER_RECOVERY: [&str; 8] = [
     "sys/replication/dr/secondary/enable",
     "sys/storage/raft/backup/status",
 ];
-/// What decides about single buttons.
+/// The paths whose capabilities decide whether individual buttons are shown.
 const BUTTON_PATHS: [&str; 4] = [
     "sys/mounts/",
     "sys/auth/",
     "sys/audit/",
     "sys/wrapping/wrap",
 ];
-/// Engines that have seal wrap whatever their mount says.
+/// The mount types that use seal wrap regardless of the mount's `seal_wrap` setting.
 const ALWAYS_SEAL_WRAPPED_TYPES: [&str; 6] =
     ["database", "identity", "pki", "ssh", "totp", "transit"];
 
-/// Where something can be found.
+/// A mount that the user may see.
 #[derive(Clone, Debug)]
 pub(crate) struct VisibleMount {
-    /// With a slash at the end; an auth method's without `auth/`.
+    /// Ends with a slash. An auth method's does not begin with `auth/`.
     pub(crate) path: String,
     /// `kv`, `transit`, `userpass` and so on.
     pub(crate) mount_type: String,
     pub(crate) description: String,
-    /// Version 2 of the key-value engine.
+    /// Whether it is a KV version 2 mount.
     pub(crate) is_versioned: bool,
-    /// Whether the HSM wraps what it stores for users.
+    /// Whether the users' data in the mount is seal-wrapped.
     pub(crate) is_seal_wrapped: bool,
-    /// That was changed, and not all values have followed yet.
+    /// Whether the seal wrap setting was changed and some values are not converted yet.
     pub(crate) is_rewrapping: bool,
 }
 
-/// Who is logged in.
+/// The logged-in user of a request.
 pub(crate) struct ConsoleUser {
     pub(crate) api: SharedApi,
-    /// The page is about the cluster, which may have no leader: reads take what this node knows.
+    /// Whether reads may use this node's local state. Set for pages that must work without a leader.
     allow_stale: bool,
     pub(crate) session: ConsoleSession,
-    /// What was asked for.
+    /// The URI of the request.
     pub(crate) uri: Uri,
-    /// As the login said; empty if the token may not look at itself.
+    /// The token's display name; empty if the token may not look itself up.
     pub(crate) display_name: String,
     pub(crate) policies: Vec<String>,
     /// Milliseconds since the Unix epoch.
     pub(crate) expires_at_ms: u64,
-    /// Secrets engines that they may see.
+    /// The secrets engines that the user may see.
     pub(crate) secrets_engines: Vec<VisibleMount>,
-    /// Auth methods that they may see.
+    /// The auth methods that the user may see.
     pub(crate) auth_methods: Vec<VisibleMount>,
     pub(crate) capabilities: PathCapabilities,
-    /// Whether the keys are protected by an HSM, and not by one in a configuration.
+    /// Whether the keys are protected by an HSM, and not by a key in the configuration.
     pub(crate) has_hsm: bool,
-    /// Whether they are in a namespace, or can go to one.
+    /// Whether the user is in a namespace, or can enter one.
     pub(crate) has_namespaces: bool,
 }
 
-/// What a token may do, by path.
+/// A token's capabilities, by path.
 #[derive(Default)]
 pub(crate) struct PathCapabilities(BTreeMap<String, Vec<String>>);
 
-/// Stands for anything in a folder. For the folder itself the API reports the rule that decides about listing it.
+/// The path that stands for any entry of a folder. For the folder itself, the API reports the rule that decides about listing it.
 fn wildcard_child(path: &str) -> Option<String> {
     path.ends_with('/').then(|| format!("{path}*"))
 }
@@ -137,27 +137,27 @@ impl PathCapabilities {
         Self(paths.collect())
     }
 
-    /// Whether `right` is given at `path`, which must have been asked for.
+    /// Whether `capability` is granted at `path`, which must have been in the request.
     pub(crate) fn allows(&self, capability: &str, path: &str) -> bool {
-        let child_rule = wildcard_child(path).filter(|_| capability != "list");
-        let child_rule = child_rule.and_then(|child| self.0.get(&child));
-        let capabilities = child_rule
+        let child_rule = match capability {
+            "list" => None,
+            _ => wildcard_child(path).and_then(|child| self.0.get(&child)),
+        };
+        child_rule
             .or_else(|| self.0.get(path))
             .into_iter()
-            .flatten();
-        capabilities
-            .into_iter()
+            .flatten()
             .any(|granted| granted == capability || granted == "root")
     }
 
-    /// Whether something can be written at `path`.
+    /// Whether `create` or `update` is granted at `path`.
     pub(crate) fn allows_write(&self, path: &str) -> bool {
         self.allows("update", path) || self.allows("create", path)
     }
 
-    /// Whether anything can be done at one of `paths`.
+    /// Whether the user may list, read or write at least one of `paths`.
     pub(crate) fn allows_any(&self, paths: &[&str]) -> bool {
-        // A folder counts by `list` alone: everybody may write to `sys/leases/lookup`.
+        // For a folder only `list` counts, because every token may write to `sys/leases/lookup`.
         let is_allowed = |path: &&str| match path.ends_with('/') {
             true => self.allows("list", path),
             false => self.allows("read", path) || self.allows_write(path),
@@ -176,7 +176,7 @@ impl<S: Sync> FromRequestParts<S> for ConsoleUser {
             .ok_or_else(|| EarlyResponse::RedirectToLogin(return_url()))?;
         let allow_stale = matches!(parts.uri.path(), "/ui/cluster" | "/ui/cluster/live");
         match Self::load(api.clone(), session.clone(), &parts.uri, allow_stale).await {
-            // This node may not have heard of the login yet.
+            // This node may not have applied the login yet.
             Err(EarlyResponse::RedirectToLogin(_)) if allow_stale => {
                 Self::load(api, session, &parts.uri, false).await
             }
@@ -186,7 +186,7 @@ impl<S: Sync> FromRequestParts<S> for ConsoleUser {
 }
 
 impl ConsoleUser {
-    /// The same user as of now; `None`: the session is over, or nobody can say.
+    /// Loads the user again; `None` if the session has ended or cannot be checked.
     pub(crate) async fn refresh(self) -> Option<Self> {
         if self.session.expires_at_ms <= self.api.now_ms() {
             return None;
@@ -230,6 +230,7 @@ impl ConsoleUser {
             send(ApiMethod::Get, namespace::CHILD_NAMESPACES_PATH, None),
             lifecycle::is_open(&*api, &session, allow_stale),
         );
+
         // On a DR secondary, the login page leads to the replication status.
         if replication::is_disabled_on_secondary(&mounts) {
             return Err(EarlyResponse::RedirectToLogin(return_url_after_login(uri)));
@@ -248,11 +249,12 @@ impl ConsoleUser {
         if !mounts.is_ok() {
             return Err(EarlyResponse::new(page::unavailable_page(&mounts)));
         }
+
         let token_field = |name| token_lookup.field(name).as_str().unwrap_or_default();
-        let policies =
-            ["policies", "identity_policies"].map(|name| token_lookup.field(name).as_array());
-        let policies = policies.into_iter().flatten().flatten();
-        let policies = policies.filter_map(|name| Some(name.as_str()?.to_owned()));
+        let policies = ["policies", "identity_policies"]
+            .into_iter()
+            .flat_map(|name| json_strings(token_lookup.field(name)))
+            .map(str::to_owned);
         Ok(Self {
             display_name: token_field("display_name").to_owned(),
             policies: policies.collect(),
@@ -306,12 +308,12 @@ impl ConsoleUser {
         self.get_with_query(path, &[]).await
     }
 
-    /// As [`ConsoleUser::get`], never stale: for what only the leader knows.
+    /// Like [`ConsoleUser::get`], but never stale: for state that only the leader has.
     pub(crate) async fn get_fresh(&self, path: &str) -> ApiResponse {
         calls::send_without_body(&*self.api, self.token(), ApiMethod::Get, path).await
     }
 
-    /// As [`ConsoleUser::get`], with parameters.
+    /// Like [`ConsoleUser::get`], with query parameters.
     pub(crate) async fn get_with_query(&self, path: &str, query: &[(&str, &str)]) -> ApiResponse {
         let request = ApiCall {
             query,
@@ -321,7 +323,7 @@ impl ConsoleUser {
         self.api.ask(request).await
     }
 
-    /// As [`ConsoleUser::get`]; the answer is wrapped for so many seconds.
+    /// Like [`ConsoleUser::get`], with the response wrapped for `ttl` seconds.
     pub(crate) async fn get_wrapped(
         &self,
         path: &str,
@@ -352,7 +354,7 @@ impl ConsoleUser {
         calls::send(&*self.api, self.token(), ApiMethod::Patch, path, Some(body)).await
     }
 
-    /// What the user may do at `paths`. If they may not ask, everything is offered: the API decides.
+    /// The user's capabilities at `paths`. If the query fails, everything is offered, and the API decides.
     pub(crate) async fn capabilities_at(&self, paths: &[&str]) -> PathCapabilities {
         let response = self
             .post(
@@ -367,7 +369,7 @@ impl ConsoleUser {
         PathCapabilities(paths.iter().map(grant_all).collect())
     }
 
-    /// Whether there is something for them in an area.
+    /// Whether the user may use any page of `area`.
     pub(crate) fn can_see_area(&self, area: NavigationArea) -> bool {
         match area {
             NavigationArea::Secrets => true,
@@ -381,7 +383,7 @@ impl ConsoleUser {
     }
 }
 
-/// Whether what is in a store are secrets by name.
+/// Whether the mount stores key-value secrets.
 pub(crate) fn is_kv_mount(mount: &VisibleMount) -> bool {
     matches!(mount.mount_type.as_str(), "kv" | "generic" | "cubbyhole")
 }

@@ -1,4 +1,4 @@
-//! "What may this token do at this path, and which line says so?"
+//! Shows a token's capabilities at a path, and the policy rules that decide them.
 
 use axum::response::Response;
 use maud::{Markup, html};
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// What can be done at a path: the API's name, and ours.
+/// The API name and the label of each capability.
 const CAPABILITIES: [(&str, &str); 6] = [
     ("read", "Read"),
     ("list", "List"),
@@ -28,17 +28,17 @@ const CAPABILITIES: [(&str, &str); 6] = [
     ("delete", "Delete"),
 ];
 
-/// Whose rights are asked for.
+/// Whose capabilities are checked.
 pub(super) enum CapabilitySubject<'a> {
-    /// The caller's own.
+    /// The logged-in user.
     Caller,
-    /// Those of a token or, if it looks like one, of an accessor.
+    /// A token or, if it contains no dot, an accessor.
     Token(&'a str),
-    /// Those of whoever has these policies: names with texts.
+    /// A token that has exactly these policies, given as texts by name.
     Policies(&'a Map<String, Value>),
 }
 
-/// The page on its own; the token is sent by a form, so that it is in no address.
+/// Shows the empty form. It is submitted by POST, so that the token appears in no URL.
 pub(crate) async fn show_capabilities_form(
     user: ConsoleUser,
     QueryParams(query): QueryParams,
@@ -46,7 +46,7 @@ pub(crate) async fn show_capabilities_form(
     render_page(&user, &query, None)
 }
 
-/// The answer.
+/// Shows the form with the result of the check.
 pub(crate) async fn check_capabilities(user: ConsoleUser, FormBody(form): FormBody) -> PageResult {
     let token = form.get("token").trim();
     let subject = if token.is_empty() {
@@ -65,20 +65,24 @@ fn render_page(
 ) -> Result<Response, EarlyResponse> {
     let content = html! {
         (super::render_access_tabs(user, "Capabilities"))
-        div.head { div {
-            h1 { "Check a token’s capabilities" }
-            p { "Shows what a token can do at a path, and which policy rule decides it." }
-        } }
+        div.head {
+            div {
+                h1 { "Check a token’s capabilities" }
+                p { "Shows what a token can do at a path, and which policy rule decides it." }
+            }
+        }
         div.split.even {
             form method="post" action="/ui/access/ask" {
                 div.field {
                     label for="token" { "Token or accessor" }
-                    input.path #token name="token" type="password" autocomplete="off" spellcheck="false" aria-describedby="token-hint";
+                    input.path #token name="token" type="password" autocomplete="off"
+                        spellcheck="false" aria-describedby="token-hint";
                     p.hint #token-hint { "Leave empty to check your own token." }
                 }
                 div.field {
                     label for="path" { "Path" }
-                    input.path #path name="path" required value=(params.get("path")) placeholder="secret/data/app" autocapitalize="none" spellcheck="false";
+                    input.path #path name="path" required value=(params.get("path"))
+                        placeholder="secret/data/app" autocapitalize="none" spellcheck="false";
                 }
                 div.actions { button.button.main { "Check" } }
             }
@@ -88,7 +92,7 @@ fn render_page(
     user.render_page("Capabilities", NavigationArea::Access, &content)
 }
 
-/// The answer for each action, and the lines that decide. Links to lines of `page` stay on the page.
+/// Renders each capability at `path` with the rules that decide it. Links to lines of `current_policy` stay on the page.
 pub(super) async fn render_capabilities(
     user: &ConsoleUser,
     subject: &CapabilitySubject<'_>,
@@ -99,9 +103,11 @@ pub(super) async fn render_capabilities(
         .strip_prefix("/v1/")
         .unwrap_or(path)
         .trim_start_matches('/');
+
     let mut rows = Vec::new();
     for (capability, name) in CAPABILITIES {
-        let (paths, operation) = ([path], capability);
+        let paths = [path];
+        let operation = capability;
         let body = match subject {
             CapabilitySubject::Caller => json!({ "paths": paths, "operation": operation }),
             CapabilitySubject::Token(token) if token.contains('.') => {
@@ -114,8 +120,9 @@ pub(super) async fn render_capabilities(
                 json!({ "paths": paths, "operation": operation, "policies": policies })
             }
         };
+
         let response = user.post("sys/capabilities/explain", &body).await;
-        // Said in place: the text in the editor must not be lost.
+        // The error is shown in place, because an error page would lose the text in the editor.
         if !response.is_ok() {
             return page::alert(Severity::Error, &html! { (response.error_message()) });
         }
@@ -126,7 +133,16 @@ pub(super) async fn render_capabilities(
             json_field(response.field("paths"), path).clone(),
         ));
     }
-    // Who may create or change is told so by one line: the API asks for either.
+    render_capability_table(&rows, path, current_policy)
+}
+
+/// Each of `rows` is a capability's API name, its label, and the API's explanation for it.
+fn render_capability_table(
+    rows: &[(&str, &str, Value)],
+    path: &str,
+    current_policy: &str,
+) -> Markup {
+    // The API treats create and update as one operation, so the same rule decides both.
     let has_capability = |row: &Value, capability: &str| {
         let granted = json_field(row, "capabilities")
             .as_array()
@@ -149,9 +165,10 @@ pub(super) async fn render_capabilities(
             names.join(", ").to_ascii_lowercase()
         ),
     };
-    // Actions with the same answer for the same reason share a row.
+
+    // Capabilities with the same result for the same reason share a row.
     let mut grouped_rows: Vec<(Vec<&str>, bool, Markup)> = Vec::new();
-    for (capability, name, row) in &rows {
+    for (capability, name, row) in rows {
         let is_granted = has_capability(row, capability);
         let reason = render_reason(row, is_granted, current_policy);
         match grouped_rows
@@ -162,13 +179,20 @@ pub(super) async fn render_capabilities(
             None => grouped_rows.push((vec![*name], is_granted, reason)),
         }
     }
+
     html! {
         div.answer role="status" {
             h3 { (heading) }
             div.scroll tabindex="0" role="region" aria-label="Capabilities and reasons" {
                 table {
                     caption.unseen { "Capabilities at " (path) }
-                    thead { tr { th scope="col" { "Capability" } th scope="col" { "Granted" } th scope="col" { "Reason" } } }
+                    thead {
+                        tr {
+                            th scope="col" { "Capability" }
+                            th scope="col" { "Granted" }
+                            th scope="col" { "Reason" }
+                        }
+                    }
                     tbody {
                         @for (names, is_granted, reason) in &grouped_rows {
                             tr {
@@ -191,24 +215,38 @@ fn render_reason(row: &Value, is_granted: bool, current_policy: &str) -> Markup 
             .cloned()
             .unwrap_or_default()
     };
-    let (deciding_rules, ignored_rules) = (rules("decided_by"), rules("passed_over"));
+    let deciding_rules = rules("decided_by");
+    let ignored_rules = rules("passed_over");
     html! {
         @match (deciding_rules.first(), is_granted) {
             (None, true) => "The root policy grants all capabilities.",
             (None, false) => "No rule matches this path.",
             (Some(rule), true) => { (render_rule_link(rule, current_policy)) " grants it." },
-            (Some(rule), false) => { (render_rule_link(rule, current_policy)) " is the most specific matching rule and does not grant it." },
+            (Some(rule), false) => {
+                (render_rule_link(rule, current_policy))
+                " is the most specific matching rule and does not grant it."
+            }
         }
-        @for rule in ignored_rules.iter().take(2) { " " span.soft { (render_rule_link(rule, current_policy)) " is ignored because it is less specific." } }
+        @for rule in ignored_rules.iter().take(2) {
+            " "
+            span.soft {
+                (render_rule_link(rule, current_policy)) " is ignored because it is less specific."
+            }
+        }
     }
 }
 
-/// A link to the line that says so.
+/// A link to the policy line that defines `rule`.
 fn render_rule_link(rule: &Value, current_policy: &str) -> Markup {
     let policy = json_field(rule, "policy").as_str().unwrap_or_default();
     let line = json_field(rule, "line");
     html! {
-        @if policy == current_policy { a href="#policy" { "Line " (line) } }
-        @else { a href={ "/ui/access/policies/" (percent_encode_path(policy)) "?line=" (line) } { (policy) ", line " (line) } }
+        @if policy == current_policy {
+            a href="#policy" { "Line " (line) }
+        } @else {
+            a href={ "/ui/access/policies/" (percent_encode_path(policy)) "?line=" (line) } {
+                (policy) ", line " (line)
+            }
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! People and groups: who is known, by what names they log in, and what they may do because of who they are.
+//! The page of entities, their aliases, and groups.
 
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// Most that are shown; the others are found by their name.
+/// The maximum number of rows in a table. Other entities can be found by name.
 const MAX_ROWS: usize = 500;
 
 /// `/ui/access/people`
@@ -35,6 +35,7 @@ pub(crate) async fn list_entities_and_groups(
         }
         unknown_name = Some(name);
     }
+
     let (entities, groups) = tokio::join!(
         user.list("identity/entity/id"),
         user.list("identity/group/id")
@@ -42,20 +43,39 @@ pub(crate) async fn list_entities_and_groups(
     let capabilities = user
         .capabilities_at(&["identity/entity", "identity/group"])
         .await;
+
     let content = html! {
         (super::render_access_tabs(&user, "Entities and groups"))
         div.head {
             h1 { "Entities and groups" }
             div.actions {
                 @for (kind, label) in [("entity", "New entity"), ("group", "New group")] {
-                    @if capabilities.allows_write(&format!("identity/{kind}")) { a.button href=(endpoints::form::form_url("identity/", kind, "post")) { (label) } }
+                    @if capabilities.allows_write(&format!("identity/{kind}")) {
+                        a.button href=(endpoints::form::form_url("identity/", kind, "post")) {
+                            (label)
+                        }
+                    }
                 }
             }
         }
-        @if let Some(name) = unknown_name { (page::alert(Severity::Warning, &html! { "No entity is named " b { (name) } "." })) }
+        @if let Some(name) = unknown_name {
+            (page::alert(Severity::Warning, &html! { "No entity is named " b { (name) } "." }))
+        }
         div.split.even {
-            (render_table(&parse_listing(&user, entities)?, "Entities", "entity", "No entities. An entity is created automatically at a client’s first login."))
-            @if groups.status != 403 { (render_table(&parse_listing(&user, groups)?, "Groups", "group", "No groups. A group grants its policies to its members.")) }
+            (render_table(
+                &parse_listing(&user, entities)?,
+                "Entities",
+                "entity",
+                "No entities. An entity is created automatically at a client’s first login.",
+            ))
+            @if groups.status != 403 {
+                (render_table(
+                    &parse_listing(&user, groups)?,
+                    "Groups",
+                    "group",
+                    "No groups. A group grants its policies to its members.",
+                ))
+            }
         }
         section.narrow-form {
             form.inline action="/ui/access/people" {
@@ -65,16 +85,20 @@ pub(crate) async fn list_entities_and_groups(
                 }
                 button.button { "Find" }
             }
-            p.after { a href=(endpoints::explorer_url("identity/")) { "Aliases, MFA and OIDC in the API explorer" } }
+            p.after {
+                a href=(endpoints::explorer_url("identity/")) {
+                    "Aliases, MFA and OIDC in the API explorer"
+                }
+            }
         }
     };
     user.render_page("Entities and groups", NavigationArea::Access, &content)
 }
 
-/// Names and what is known of them, by id.
+/// The ID and the `key_info` of each entity or group.
 type IdentityListing = Vec<(String, Value)>;
 
-/// None is no failure.
+/// Parses a list response and sorts it by name. A 404 is an empty list.
 fn parse_listing(
     user: &ConsoleUser,
     response: ApiResponse,
@@ -109,23 +133,44 @@ fn render_table(entries: &IdentityListing, title: &str, kind: &str, empty_messag
         let number = usize::try_from(number).unwrap_or(usize::MAX);
         Some(pluralize(number, "member", "members"))
     };
+
     html! {
         section {
             h2 { (title) }
-            @if entries.is_empty() { p.after { (empty_message) } } @else {
+            @if entries.is_empty() {
+                p.after { (empty_message) }
+            } @else {
                 table.after {
                     caption.unseen { (title) }
-                    thead { tr { th scope="col" { "Name" } th scope="col" { @if kind == "entity" { "Aliases" } @else { "Members" } } } }
+                    thead {
+                        tr {
+                            th scope="col" { "Name" }
+                            th scope="col" {
+                                @if kind == "entity" { "Aliases" } @else { "Members" }
+                            }
+                        }
+                    }
                     tbody {
                         @for (id, info) in entries.iter().take(MAX_ROWS) {
                             tr {
-                                td.path { a href=(endpoints::explorer_url(&format!("identity/{kind}/id/{id}"))) { (identity_name(info)) } }
-                                td { (format_member_count(info).unwrap_or_else(|| format_aliases(info))) }
+                                td.path {
+                                    a href=(endpoints::explorer_url(
+                                        &format!("identity/{kind}/id/{id}"),
+                                    )) {
+                                        (identity_name(info))
+                                    }
+                                }
+                                td {
+                                    (format_member_count(info)
+                                        .unwrap_or_else(|| format_aliases(info)))
+                                }
                             }
                         }
                     }
                 }
-                @if entries.len() > MAX_ROWS { p.hint { (entries.len() - MAX_ROWS) " more are not shown." } }
+                @if entries.len() > MAX_ROWS {
+                    p.hint { (entries.len() - MAX_ROWS) " more are not shown." }
+                }
             }
         }
     }

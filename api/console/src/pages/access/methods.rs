@@ -6,7 +6,7 @@ use axum::{
     extract::Path,
     response::{IntoResponse as _, Redirect},
 };
-use maud::html;
+use maud::{Markup, html};
 use serde_json::{Value, json};
 
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
     request::{form::FormBody, frame, outcome::PageResult, params::FormParams, user::ConsoleUser},
 };
 
-/// All auth methods.
+/// Lists the enabled auth methods.
 pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
     let response = user.require_success(user.get("sys/auth").await)?;
     let methods: BTreeMap<_, _> = response.data().into_iter().flatten().collect();
@@ -24,18 +24,40 @@ pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
         (super::render_access_tabs(&user, "Auth methods"))
         div.head {
             h1 { "Auth methods" }
-            @if user.capabilities.allows_write("sys/auth/") { a.button.main href="/ui/enable/auth" { "Enable auth method" } }
+            @if user.capabilities.allows_write("sys/auth/") {
+                a.button.main href="/ui/enable/auth" { "Enable auth method" }
+            }
         }
         table {
             caption.unseen { "Auth methods" }
-            thead { tr { th scope="col" { "Path" } th scope="col" { "Type" } th.wide scope="col" { "Description" } th scope="col" { span.unseen { "Action" } } } }
+            thead {
+                tr {
+                    th scope="col" { "Path" }
+                    th scope="col" { "Type" }
+                    th.wide scope="col" { "Description" }
+                    th scope="col" { span.unseen { "Action" } }
+                }
+            }
             tbody {
                 @for (path, method) in &methods {
                     tr {
-                        td.path { a href=(tasks::mount_landing_url(&format!("auth/{path}"), mount_field(method, "type"))) { (path) } }
+                        td.path {
+                            a href=(tasks::mount_landing_url(
+                                &format!("auth/{path}"),
+                                mount_field(method, "type"),
+                            )) {
+                                (path)
+                            }
+                        }
                         td { (mount_field(method, "type")) }
                         td.wide { (mount_field(method, "description")) }
-                        td.num { a href=(endpoints::explorer_url(&format!("sys/auth/{}/tune", path.trim_end_matches('/')))) { "Settings" span.unseen { " of " (path) } } }
+                        td.num {
+                            a href=(endpoints::explorer_url(
+                                &format!("sys/auth/{}/tune", path.trim_end_matches('/')),
+                            )) {
+                                "Settings" span.unseen { " of " (path) }
+                            }
+                        }
                     }
                 }
             }
@@ -78,42 +100,47 @@ async fn render_enable_form(
     } else {
         "Enable a secrets engine"
     };
+
     let content = html! {
         div.head { h1 { (title) } }
-        @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Not enabled. " } (reason) })) }
-        form.narrow-form method="post" action={ "/ui/enable/" (if is_auth { "auth" } else { "secret" }) } {
+        @if let Some(reason) = error {
+            (page::alert(Severity::Error, &html! { b { "Not enabled. " } (reason) }))
+        }
+        form.narrow-form method="post"
+            action={ "/ui/enable/" (if is_auth { "auth" } else { "secret" }) }
+        {
             div.field {
                 label for="type" { "Type" }
                 @if catalog.is_ok() {
-                    select #type name="type" { @for mount_type in mount_types { option value=(mount_type) selected[mount_type == params.get_non_empty("type").unwrap_or("kv")] { (mount_type) } } }
-                } @else { input.path #type name="type" required value=(params.get("type")); }
+                    select #type name="type" {
+                        @for mount_type in mount_types {
+                            option value=(mount_type)
+                                selected[mount_type == params.get_non_empty("type").unwrap_or("kv")]
+                            {
+                                (mount_type)
+                            }
+                        }
+                    }
+                } @else {
+                    input.path #type name="type" required value=(params.get("type"));
+                }
             }
             div.field {
                 label for="path" { "Path" }
-                input.path #path name="path" value=(params.get("path")) autocapitalize="none" spellcheck="false" aria-describedby="path-hint";
+                input.path #path name="path" value=(params.get("path")) autocapitalize="none"
+                    spellcheck="false" aria-describedby="path-hint";
                 p.hint #path-hint { "The mount path. Defaults to the name of the type." }
             }
             div.field {
                 label for="description" { "Description" }
                 input #description name="description" value=(params.get("description"));
             }
-            @if !is_auth {
-                div.field {
-                    label for="max_lease_ttl" { "Maximum lease TTL" }
-                    input.path.duration #max_lease_ttl name="max_lease_ttl" value=(params.get("max_lease_ttl")) autocapitalize="none" spellcheck="false" aria-describedby="ttl-hint";
-                    p.hint #ttl-hint { "Limits the lifetime of the engine’s leases and certificates, including a PKI root. For example, 87600h is ten years. Leave empty for the server’s default." }
-                }
-                div.field {
-                    label.tick {
-                        input type="checkbox" name="seal_wrap" value="1" checked[params.has("seal_wrap")];
-                        span { "Seal wrap: also encrypt every value with the seal " (frame::render_encryption_badge(user, true)) }
-                    }
-                    p.hint { "You can change this later in the engine’s settings. With an HSM, reading a value that is not cached requires an HSM call." }
-                }
-            }
+            @if !is_auth { (render_engine_settings(user, params)) }
             div.actions {
                 button.button.main { "Enable" }
-                a.button href=(if is_auth { "/ui/access/methods" } else { "/ui/secrets/" }) { "Cancel" }
+                a.button href=(if is_auth { "/ui/access/methods" } else { "/ui/secrets/" }) {
+                    "Cancel"
+                }
             }
         }
     };
@@ -128,7 +155,36 @@ async fn render_enable_form(
     )
 }
 
-/// Enables it.
+/// The inputs that only a secrets engine has.
+fn render_engine_settings(user: &ConsoleUser, params: &FormParams) -> Markup {
+    html! {
+        div.field {
+            label for="max_lease_ttl" { "Maximum lease TTL" }
+            input.path.duration #max_lease_ttl name="max_lease_ttl"
+                value=(params.get("max_lease_ttl")) autocapitalize="none" spellcheck="false"
+                aria-describedby="ttl-hint";
+            p.hint #ttl-hint {
+                "Limits the lifetime of the engine’s leases and certificates, including a PKI \
+                 root. For example, 87600h is ten years. Leave empty for the server’s default."
+            }
+        }
+        div.field {
+            label.tick {
+                input type="checkbox" name="seal_wrap" value="1" checked[params.has("seal_wrap")];
+                span {
+                    "Seal wrap: also encrypt every value with the seal "
+                    (frame::render_encryption_badge(user, true))
+                }
+            }
+            p.hint {
+                "You can change this later in the engine’s settings. With an HSM, reading a value \
+                 that is not cached requires an HSM call."
+            }
+        }
+    }
+}
+
+/// Enables the secrets engine or auth method that the form describes.
 pub(crate) async fn enable_mount(
     user: ConsoleUser,
     Path(category): Path<String>,
@@ -138,6 +194,7 @@ pub(crate) async fn enable_mount(
     let path = form.get("path").trim().trim_matches('/');
     let path = if path.is_empty() { mount_type } else { path };
     let description = form.get("description").trim();
+
     let (api_prefix, redirect_url, body) = if category == "auth" {
         let redirect_url = tasks::mount_landing_url(&format!("auth/{path}/"), mount_type);
         let body = json!({ "type": mount_type, "description": description });
@@ -148,9 +205,16 @@ pub(crate) async fn enable_mount(
         let config = form
             .get_non_empty("max_lease_ttl")
             .map_or_else(|| json!({}), |ttl| json!({ "max_lease_ttl": ttl }));
-        let body = json!({ "type": mount_type, "description": description, "seal_wrap": seal_wrap, "options": options, "config": config });
+        let body = json!({
+            "type": mount_type,
+            "description": description,
+            "seal_wrap": seal_wrap,
+            "options": options,
+            "config": config,
+        });
         ("sys/mounts", "/ui/secrets/".to_owned(), body)
     };
+
     let response = user.post(&format!("{api_prefix}/{path}"), &body).await;
     if !response.is_ok() {
         return render_enable_form(&user, &category, &form, Some(&response.error_message())).await;

@@ -1,4 +1,4 @@
-//! Who may do what: policies, ways to log in, people and groups.
+//! The access area: policies, auth methods, entities and groups.
 
 mod explain;
 mod identity;

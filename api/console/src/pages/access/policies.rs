@@ -1,4 +1,4 @@
-//! Policies: the list, and an editor that says which line is wrong and answers what the text would allow before it counts.
+//! The list of policies, and an editor that marks an invalid line and tests a policy before it is saved.
 
 use axum::{
     extract::Path,
@@ -24,11 +24,12 @@ use crate::{
     },
 };
 
-/// What a new policy begins with.
-const NEW_POLICY_TEMPLATE: &str = "# Describe the purpose of this policy.\npath \"secret/data/app/*\" {\n  capabilities = [\"read\"]\n}\n";
+/// The initial text of a new policy.
+const NEW_POLICY_TEMPLATE: &str = "# Describe the purpose of this policy.\n\
+                                   path \"secret/data/app/*\" {\n  capabilities = [\"read\"]\n}\n";
 const EXPLAIN_PATH: &str = "sys/capabilities/explain";
 
-/// All policies.
+/// Lists the policies, or redirects to the editor for the new name in the query.
 pub(crate) async fn list_policies(
     user: ConsoleUser,
     QueryParams(query): QueryParams,
@@ -42,28 +43,47 @@ pub(crate) async fn list_policies(
     {
         return Ok(Redirect::to(&policy_url(new_name)).into_response());
     }
+
     let content = html! {
         (super::render_access_tabs(&user, "Policies"))
-        @if let Some(name) = new_name { (page::alert(Severity::Error, &html! { "A policy named " b { (name) } " already exists. Choose another name, or edit the existing policy." })) }
+        @if let Some(name) = new_name {
+            (page::alert(Severity::Error, &html! {
+                "A policy named " b { (name) }
+                " already exists. Choose another name, or edit the existing policy."
+            }))
+        }
         div.split {
             div {
                 h1 { "Policies" }
                 table.after {
                     caption.unseen { "Policies" }
                     thead { tr { th scope="col" { "Name" } } }
-                    tbody { @for name in &names { tr { td.path {
-                        @if name == "root" { "root " span.soft { "grants all capabilities" } } @else { a href=(policy_url(name)) { (name) } }
-                    } } } }
+                    tbody {
+                        @for name in &names {
+                            tr {
+                                td.path {
+                                    @if name == "root" {
+                                        "root " span.soft { "grants all capabilities" }
+                                    } @else {
+                                        a href=(policy_url(name)) { (name) }
+                                    }
+                                }
+                            }
+                        }
+                    }
                 }
             }
-            @if user.capabilities.allows_write("sys/policies/acl/") { section {
-                h2 { "New policy" }
-                form action="/ui/access/policies" {
-                    label for="name" { "Name" }
-                    input.path #name name="name" required autocapitalize="none" spellcheck="false";
-                    div.actions.after { button.button { "Create policy" } }
+            @if user.capabilities.allows_write("sys/policies/acl/") {
+                section {
+                    h2 { "New policy" }
+                    form action="/ui/access/policies" {
+                        label for="name" { "Name" }
+                        input.path #name name="name" required autocapitalize="none"
+                            spellcheck="false";
+                        div.actions.after { button.button { "Create policy" } }
+                    }
                 }
-            } }
+            }
         }
     };
     user.render_page("Policies", NavigationArea::Access, &content)
@@ -91,7 +111,7 @@ impl<'a> PolicyDraft<'a> {
     }
 }
 
-/// A policy, or the beginning of one.
+/// Shows the editor, with the template if the policy does not exist.
 pub(crate) async fn show_policy(
     user: ConsoleUser,
     Path(name): Path<String>,
@@ -112,6 +132,7 @@ pub(crate) async fn show_policy(
             )
         }
     };
+
     let notice = query.has("done").then(|| {
         page::alert(
             Severity::Success,
@@ -135,7 +156,8 @@ async fn render_policy_page(
     line: Option<usize>,
     notice: Option<Markup>,
 ) -> PageResult {
-    let (text, is_new) = (draft.text, draft.is_new);
+    let text = draft.text;
+    let is_new = draft.is_new;
     let path = params.get("path").trim();
     let test_result = match path {
         "" => None,
@@ -152,26 +174,40 @@ async fn render_policy_page(
             )
         }
     };
+
     let capabilities = user
         .capabilities_at(&[&format!("sys/policies/acl/{name}")])
         .await;
     let policy_path = format!("sys/policies/acl/{name}");
     let has_error = notice.is_some() && line.is_some();
+
     let content = html! {
         (super::render_access_tabs(user, "Policies"))
-        div.head { div {
-            h1.path { (name) }
-            p.soft { @if is_new { "This policy has not been saved yet." } @else { "Changes apply immediately to all tokens that have this policy." } }
-        } }
+        div.head {
+            div {
+                h1.path { (name) }
+                p.soft {
+                    @if is_new {
+                        "This policy has not been saved yet."
+                    } @else {
+                        "Changes apply immediately to all tokens that have this policy."
+                    }
+                }
+            }
+        }
         form.split.even method="post" action=(policy_url(name)) {
             @if is_new { input type="hidden" name="new"; }
             section {
                 h2 { "Test the policy" }
-                p.soft { "Shows the capabilities of a token that has only this policy, using the text in the editor." }
+                p.soft {
+                    "Shows the capabilities of a token that has only this policy, using the text \
+                     in the editor."
+                }
                 div.field.inline {
                     div {
                         label for="path" { "Path" }
-                        input.path #path name="path" value=(path) placeholder="secret/data/app" autocapitalize="none" spellcheck="false";
+                        input.path #path name="path" value=(path) placeholder="secret/data/app"
+                            autocapitalize="none" spellcheck="false";
                     }
                     button.button name="do" value="try" { "Test" }
                 }
@@ -183,9 +219,18 @@ async fn render_policy_page(
                 @if let Some(notice) = notice { div #checked { (notice) } }
                 (draft.baseline)
                 div.actions.after {
-                    @if capabilities.allows_write(&policy_path) { button.button.main name="do" value="save" { "Save policy" } }
-                    @if user.capabilities.allows_write(EXPLAIN_PATH) { button.button name="do" value="check" { "Validate" } }
-                    @if !is_new && capabilities.allows("delete", &policy_path) && name != "default" { button.button.danger name="do" value="ask" { "Delete" } }
+                    @if capabilities.allows_write(&policy_path) {
+                        button.button.main name="do" value="save" { "Save policy" }
+                    }
+                    @if user.capabilities.allows_write(EXPLAIN_PATH) {
+                        button.button name="do" value="check" { "Validate" }
+                    }
+                    @if !is_new
+                        && capabilities.allows("delete", &policy_path)
+                        && name != "default"
+                    {
+                        button.button.danger name="do" value="ask" { "Delete" }
+                    }
                 }
             }
         }
@@ -203,12 +248,16 @@ fn render_editor(text: &str, line: Option<usize>, has_error: bool) -> Markup {
                     "\n"
                 }
             }
-            textarea #policy name="policy" rows=(lines) wrap="off" spellcheck="false" aria-invalid=[has_error.then_some("true")] { "\n" (text) }
+            textarea #policy name="policy" rows=(lines) wrap="off" spellcheck="false"
+                aria-invalid=[has_error.then_some("true")]
+            {
+                "\n" (text)
+            }
         }
     }
 }
 
-/// Saves, tries or deletes.
+/// Saves, tests, validates or deletes a policy.
 pub(crate) async fn submit_policy(
     user: ConsoleUser,
     Path(name): Path<String>,
@@ -226,6 +275,7 @@ pub(crate) async fn submit_policy(
         }
         _ => {}
     }
+
     let Err(FormSaveError { reason, details }) = save_policy(&user, &path, &form).await else {
         return Ok(Redirect::to(&with_query(&policy_url(&name), &[("done", "")])).into_response());
     };
@@ -256,7 +306,8 @@ async fn save_policy(
             .map_err(|response| response.error_message())?
             != Existence::Absent
         {
-            let reason = "A policy with this name already exists. Copy your text, then reload the page to see it.";
+            let reason = "A policy with this name already exists. Copy your text, then reload the \
+                          page to see it.";
             return Err(reason.to_owned().into());
         }
     } else {
@@ -264,6 +315,7 @@ async fn save_policy(
         if !stored.is_ok() && stored.status != 404 {
             return Err(stored.error_message().into());
         }
+
         let edit = FieldEdit {
             name: "policy".to_owned(),
             label: "Policy".to_owned(),
@@ -281,6 +333,7 @@ async fn save_policy(
         if is_unchanged && stored.is_ok() {
             return Ok(());
         }
+
         // A write replaces the whole policy.
         if stored
             .field("allow_slashes_in_identity_templates")
@@ -290,6 +343,7 @@ async fn save_policy(
             body = json!({ "policy": text, "allow_slashes_in_identity_templates": true });
         }
     }
+
     let response = user.post(path, &body).await;
     if response.is_ok() {
         Ok(())
@@ -298,7 +352,7 @@ async fn save_policy(
     }
 }
 
-/// Has the server parse the text, and stores nothing.
+/// Has the server parse the policy without storing it.
 async fn validate_policy(user: &ConsoleUser, name: &str, form: &FormParams) -> PageResult {
     let text = form.get("policy");
     let body = json!({ "paths": ["sys/health"], "policies": { name: text } });
@@ -322,7 +376,7 @@ async fn validate_policy(user: &ConsoleUser, name: &str, form: &FormParams) -> P
     .await
 }
 
-/// The line that an error is about.
+/// The line number in a parse error.
 fn error_line_number(message: &str) -> Option<usize> {
     let (_, rest) = message.split_once("line ")?;
     let end = rest

@@ -33,20 +33,36 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
             .into_iter()
             .find(|destination| !destination.is_empty())
     };
+
     let content = html! {
         (super::render_cluster_tabs(user, "Audit"))
         @if devices.is_empty() {
-            (page::alert(Severity::Warning, &html! { b { "No audit device is enabled. " } "Requests are not recorded, so you cannot trace who accessed a secret." }))
+            (page::alert(Severity::Warning, &html! {
+                b { "No audit device is enabled. " }
+                "Requests are not recorded, so you cannot trace who accessed a secret."
+            }))
         }
-        @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Not enabled. " } (reason) })) }
+        @if let Some(reason) = error {
+            (page::alert(Severity::Error, &html! { b { "Not enabled. " } (reason) }))
+        }
         div.split {
             div {
                 h1 { "Audit devices" }
-                p { "While audit devices are enabled, at least one must record a request before it is executed, and its response before that is sent." }
+                p {
+                    "While audit devices are enabled, at least one must record a request before it \
+                     is executed, and its response before that is sent."
+                }
                 @if !devices.is_empty() {
                     table.after {
                         caption.unseen { "Audit devices" }
-                        thead { tr { th scope="col" { "Device" } th scope="col" { "Type" } th scope="col" { "Destination" } th scope="col" { span.unseen { "Action" } } } }
+                        thead {
+                            tr {
+                                th scope="col" { "Device" }
+                                th scope="col" { "Type" }
+                                th scope="col" { "Destination" }
+                                th scope="col" { span.unseen { "Action" } }
+                            }
+                        }
                         tbody {
                             @for (path, device) in &devices {
                                 tr {
@@ -54,9 +70,13 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                                     td { (string_field(device, "type")) }
                                     td.path { (destination(device).unwrap_or_default()) }
                                     td.num {
-                                        @if user.capabilities.allows("delete", "sys/audit/") { form method="post" action="/ui/cluster/audit" {
-                                            button.button.danger name="disable" value=(path) { "Disable" span.unseen { " " (path) } }
-                                        } }
+                                        @if user.capabilities.allows("delete", "sys/audit/") {
+                                            form method="post" action="/ui/cluster/audit" {
+                                                button.button.danger name="disable" value=(path) {
+                                                    "Disable" span.unseen { " " (path) }
+                                                }
+                                            }
+                                        }
                                     }
                                 }
                             }
@@ -64,23 +84,39 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                     }
                 }
             }
-            @if user.capabilities.allows_write("sys/audit/") { section {
-                h2 { "Enable a file device" }
-                form method="post" action="/ui/cluster/audit" {
-                    div.field {
-                        label for="file" { "File path" }
-                        input.path #file name="file" required value=(params.get_non_empty("file").unwrap_or("/var/log/strongroom/audit.log")) autocapitalize="none" spellcheck="false" aria-describedby="file-hint";
-                        p.hint #file-hint { "Every node writes to this path on its own disk and needs permission to do so." }
+            @if user.capabilities.allows_write("sys/audit/") {
+                section {
+                    h2 { "Enable a file device" }
+                    form method="post" action="/ui/cluster/audit" {
+                        div.field {
+                            label for="file" { "File path" }
+                            input.path #file name="file" required
+                                value=(params.get_non_empty("file")
+                                    .unwrap_or("/var/log/strongroom/audit.log"))
+                                autocapitalize="none" spellcheck="false"
+                                aria-describedby="file-hint";
+                            p.hint #file-hint {
+                                "Every node writes to this path on its own disk and needs \
+                                 permission to do so."
+                            }
+                        }
+                        div.actions {
+                            button.button.main { "Enable" }
+                            a.button
+                                href=(endpoints::form::form_url("sys/", "audit/{path}", "post"))
+                            {
+                                "Another type"
+                            }
+                        }
                     }
-                    div.actions { button.button.main { "Enable" } a.button href=(endpoints::form::form_url("sys/", "audit/{path}", "post")) { "Another type" } }
                 }
-            } }
+            }
         }
     };
     user.render_page("Audit", NavigationArea::Cluster, &content)
 }
 
-/// Enables a file, or disables a device.
+/// Enables a file device, or disables a device after confirmation.
 pub(crate) async fn change_audit(user: ConsoleUser, FormBody(form): FormBody) -> PageResult {
     if let Some(path) = form.get_non_empty("disable") {
         if !form.has("sure") {
@@ -90,8 +126,9 @@ pub(crate) async fn change_audit(user: ConsoleUser, FormBody(form): FormBody) ->
         user.require_success(user.delete(&path).await)?;
         return Ok(Redirect::to("/ui/cluster/audit").into_response());
     }
+
     let file = form.get("file").trim();
-    // One for each file, named after it.
+    // The device is named after its file, so that each file has its own.
     let name = file.rsplit('/').next().unwrap_or_default();
     let name = name.split('.').next().filter(|name| !name.is_empty());
     let path = format!("sys/audit/{}", name.unwrap_or("file"));
@@ -107,7 +144,11 @@ fn render_disable_confirmation(user: &ConsoleUser, path: &str) -> PageResult {
     let content = html! {
         div.card.narrow {
             h1 { "Disable " span.path { (path) } "?" }
-            p { "The device stops recording requests. Its HMACs cannot be compared with those of a device that is enabled later, so compute any hashes that you need with sys/audit-hash first." }
+            p {
+                "The device stops recording requests. Its HMACs cannot be compared with those of a \
+                 device that is enabled later, so compute any hashes that you need with \
+                 sys/audit-hash first."
+            }
             form method="post" action="/ui/cluster/audit" {
                 input type="hidden" name="sure" value="1";
                 div.actions.after {

@@ -19,7 +19,12 @@ pub(super) fn section(status: &ApiResponse, now_ms: u64) -> Markup {
             @match status.status {
                 200 => (facts(status, now_ms)),
                 403 => p { "Your policies do not allow reading the status of continuous backup." },
-                404 => p { "Continuous backup is not configured. Replication does not replace it: a deletion is replicated too." },
+                404 => {
+                    p {
+                        "Continuous backup is not configured. Replication does not replace it: a \
+                         deletion is replicated too."
+                    }
+                }
                 _ => p { b.act { "The status is unavailable. " } (status.error_message()) },
             }
         }
@@ -40,29 +45,43 @@ fn facts(status: &ApiResponse, now_ms: u64) -> Markup {
         dl.facts {
             dt { "Backup" }
             dd {
-                @if errors > 0 { b.act { "Failing: " (text::pluralize(errors, "failure", "failures")) " in a row." } " " (word("last_error")) }
-                @else if status.field("failing") == true { b.act { "Failing." } " The leader’s server log has the cause." }
-                @else if is_started { "No errors" }
-                @else { b.look { "Starting" } }
+                @if errors > 0 {
+                    b.act {
+                        "Failing: " (text::pluralize(errors, "failure", "failures")) " in a row."
+                    }
+                    " " (word("last_error"))
+                } @else if status.field("failing") == true {
+                    b.act { "Failing." } " The leader’s server log has the cause."
+                } @else if is_started {
+                    "No errors"
+                } @else {
+                    b.look { "Starting" }
+                }
             }
             dt { "Age" }
             dd {
                 @match status.field("age_seconds").as_u64() {
                     Some(0) if is_started => "Up to date",
                     Some(0) | None => span.soft { "Unknown" },
-                    Some(age) if age > FAR_BEHIND => b.act { (text::format_rounded_duration(age)) " behind" },
+                    Some(age) if age > FAR_BEHIND => {
+                        b.act { (text::format_rounded_duration(age)) " behind" }
+                    }
                     Some(age) => { (text::format_rounded_duration(age)) " behind" },
                 }
             }
             @for (label, name) in times {
                 @if let Some(ms) = parse_unix_ms(word(name)) {
                     dt { (label) }
-                    dd { (text::render_time(word(name))) ", " (text::format_rounded_duration(now_ms.saturating_sub(ms) / 1_000)) " ago" }
+                    dd {
+                        (text::render_time(word(name))) ", "
+                        (text::format_rounded_duration(now_ms.saturating_sub(ms) / 1_000)) " ago"
+                    }
                 }
             }
         }
         p.hint.after {
-            "The age is that of the oldest change that is not in the backup yet. The other times stand still in an idle cluster."
+            "The age is that of the oldest change that is not in the backup yet. The other times \
+             stand still in an idle cluster."
         }
     }
 }
@@ -83,7 +102,10 @@ mod tests {
             (None, true, "Failing."),
         ] {
             let data = json!({
-                "config_applied": true, "restorable_until": "1970-01-01T00:00:03Z", "age_seconds": age, "failing": failing,
+                "config_applied": true,
+                "restorable_until": "1970-01-01T00:00:03Z",
+                "age_seconds": age,
+                "failing": failing,
             });
             let status = ApiResponse {
                 status: 200,

@@ -15,21 +15,21 @@ use crate::{
     request::{frame, outcome::EarlyResponse, user::ConsoleUser},
 };
 
-/// A disk with less room left than this part, per cent, is shown as one to look at.
+/// A disk with less free space than this is highlighted.
 const LOW_DISK_SPACE_PERCENT: u64 = 15;
-/// A node that is so many entries behind is shown as one to look at.
+/// A node that lags by more log entries than this is highlighted.
 const HIGH_LAG_ENTRIES: u64 = 1_000;
-/// For what only the leader knows: it may have just died, and the page is needed most then.
+/// Limits queries that need the leader. It may have just failed, which is when the page is needed most.
 const LEADER_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A node, by what it says itself and by what the leader says of it.
+/// A node's status, as reported by the node itself and by the leader.
 #[derive(Default)]
 pub(super) struct NodeHealthView {
-    /// `null` if it has not answered.
+    /// The node's own report; null if it did not respond.
     pub(super) vitals: Value,
-    /// Why not.
+    /// Why the node did not respond.
     pub(super) error: String,
-    /// `null` if nobody leads, or the user may not know.
+    /// The leader's autopilot state of the node; null if there is no leader, or the user may not read it.
     pub(super) autopilot_server: Value,
 }
 
@@ -38,7 +38,7 @@ impl NodeHealthView {
         self.vitals.is_object()
     }
 
-    /// Neither it nor the leader says that it is there. The user may be allowed to ask only one of them.
+    /// Whether neither the node nor the leader reports it as running. The user's policies may allow querying only one of them.
     fn is_unreachable(&self) -> bool {
         let request_failed = !self.error.is_empty() && !self.error.ends_with("403");
         !self.has_responded()
@@ -88,12 +88,13 @@ pub(super) struct ClusterHealthView {
 
 impl ClusterHealthView {
     pub(super) async fn load(user: &ConsoleUser) -> Result<Self, EarlyResponse> {
-        // Neither needs a leader.
+        // These requests need no leader.
         let (leader, response, seal_status) = join!(
             user.get("sys/leader"),
             user.get("sys/nodes"),
             user.get("sys/seal-status")
         );
+
         let has_leader = json_field(&leader.body, "leader_address")
             .as_str()
             .is_some_and(|address| !address.is_empty());
@@ -112,10 +113,12 @@ impl ClusterHealthView {
             }
             false => (None, None),
         };
+
         if autopilot.is_none() {
-            // Who may see neither sees nothing here.
+            // A user who may read neither the nodes nor the autopilot state gets the error page.
             user.require_success(response.clone())?;
         }
+
         let mut nodes = BTreeMap::<String, NodeHealthView>::new();
         for (name, vitals) in response.field("nodes").as_object().into_iter().flatten() {
             let node = nodes.entry(name.clone()).or_default();
@@ -130,6 +133,7 @@ impl ClusterHealthView {
         for (name, server) in servers.into_iter().flatten() {
             nodes.entry(name.clone()).or_default().autopilot_server = server.clone();
         }
+
         let status_field = |name| {
             json_field(&seal_status.body, name)
                 .as_str()
@@ -162,7 +166,7 @@ impl ClusterHealthView {
         self.seal_type != "shamir" && node.is_unsealed() && !node.can_auto_unseal()
     }
 
-    /// The answer to "how is it?", and its mood.
+    /// The one-sentence summary of the cluster's health, and its severity.
     fn heading(&self) -> (Severity, String) {
         let unreachable_nodes = self.node_names_where(NodeHealthView::is_unreachable);
         let sealed = self.node_names_where(|node| node.has_responded() && !node.is_unsealed());
@@ -174,6 +178,7 @@ impl ClusterHealthView {
                 if names.len() == 1 { singular } else { plural }
             )
         };
+
         if self.leader().is_none() {
             return (
                 Severity::Error,
@@ -200,6 +205,7 @@ impl ClusterHealthView {
             let storage = describe(&damaged, "has damaged storage", "have damaged storage");
             return (Severity::Error, format!("{storage}."));
         }
+
         let all_serving = match self.nodes.len() {
             1 => "The node is serving requests.".to_owned(),
             count => format!("All {count} nodes are serving requests."),
@@ -217,7 +223,7 @@ impl ClusterHealthView {
         }
     }
 
-    /// What is inside the live part of the page.
+    /// Renders the live region of the page.
     pub(super) fn render(&self, user: &ConsoleUser) -> Markup {
         let (_, heading) = self.heading();
         html! {
@@ -230,7 +236,9 @@ impl ClusterHealthView {
             (self.render_alerts())
             section {
                 h2 { "Nodes" }
-                div.scroll #nodes tabindex="0" role="region" aria-label="Node status" { (self.render_node_table()) }
+                div.scroll #nodes tabindex="0" role="region" aria-label="Node status" {
+                    (self.render_node_table())
+                }
             }
             (self.render_upgrade())
             div.split.even { (self.render_hsm()) (self.render_encryption_at_rest(user)) }
@@ -247,19 +255,39 @@ impl ClusterHealthView {
                 @if self.would_stay_sealed(node) {
                     (page::alert(Severity::Warning, &html! {
                         b { "Do not restart " (name) "." } " It would stay sealed ("
-                        (json_field(json_field(&node.vitals, "hsm"), "state").as_str().unwrap_or_default()) "). It keeps serving requests with the keys in memory and retries the seal."
+                        (json_field(json_field(&node.vitals, "hsm"), "state")
+                            .as_str()
+                            .unwrap_or_default())
+                        "). It keeps serving requests with the keys in memory and retries the seal."
                     }))
                 }
                 @if let Some(damage) = node.storage_damage() {
-                    (page::alert(Severity::Error, &html! { b { "The storage of " (name) " is damaged." } " It is repaired automatically if another node has an intact copy: " (damage) }))
+                    (page::alert(Severity::Error, &html! {
+                        b { "The storage of " (name) " is damaged." }
+                        " It is repaired automatically if another node has an intact copy: "
+                        (damage)
+                    }))
                 }
-                @for seal in json_strings(json_field(json_field(&node.vitals, "hsm"), "seals_away")) {
-                    (page::alert(Severity::Warning, &html! { b { (name) " cannot reach the seal " (seal) "." } " Values that it writes in the meantime can be decrypted only with the other seals." }))
+                @for seal in json_strings(
+                    json_field(json_field(&node.vitals, "hsm"), "seals_away"),
+                ) {
+                    (page::alert(Severity::Warning, &html! {
+                        b { (name) " cannot reach the seal " (seal) "." }
+                        " Values that it writes in the meantime can be decrypted only with the \
+                         other seals."
+                    }))
                 }
-                @if node.is_unreachable() && !node.error.is_empty() { (page::alert(Severity::Error, &html! { b { (name) " is unreachable." } " " (node.error) })) }
+                @if node.is_unreachable() && !node.error.is_empty() {
+                    (page::alert(Severity::Error, &html! {
+                        b { (name) " is unreachable." } " " (node.error)
+                    }))
+                }
             }
             @if failure_tolerance == Some(0) && self.nodes.len() > 1 {
-                (page::alert(Severity::Warning, &html! { b { "Failure tolerance is 0." } " If another voter fails, the cluster loses quorum." }))
+                (page::alert(Severity::Warning, &html! {
+                    b { "Failure tolerance is 0." }
+                    " If another voter fails, the cluster loses quorum."
+                }))
             }
         }
     }
@@ -275,6 +303,7 @@ impl ClusterHealthView {
             .nodes
             .values()
             .any(|node| json_field(&node.autopilot_server, "redundancy_zone").is_string());
+
         let row = |title: &str, note: &str, cell: &dyn Fn(&NodeHealthView) -> Markup| {
             html! {
                 tr {
@@ -283,32 +312,80 @@ impl ClusterHealthView {
                 }
             }
         };
+
         html! {
             table.nodes {
                 caption.unseen { "Status of each node" }
-                thead { tr { td {} @for (name, node) in &self.nodes { th scope="col" { b { (name) } (node.role_label()) } } } }
+                thead {
+                    tr {
+                        td {}
+                        @for (name, node) in &self.nodes {
+                            th scope="col" { b { (name) } (node.role_label()) }
+                        }
+                    }
+                }
                 tbody {
-                    (row("Can auto-unseal", "", &|node| if self.seal_type == "shamir" { html! { "No: needs unseal keys" } } else { render_auto_unseal(node) }))
-                    (row("Raft term", "of the last log entry", &|node| number_or_unknown(json_field(&node.autopilot_server, "last_term"))))
+                    (row(
+                        "Can auto-unseal",
+                        "",
+                        &|node| if self.seal_type == "shamir" {
+                            html! { "No: needs unseal keys" }
+                        } else {
+                            render_auto_unseal(node)
+                        },
+                    ))
+                    (row(
+                        "Raft term",
+                        "of the last log entry",
+                        &|node| number_or_unknown(json_field(&node.autopilot_server, "last_term")),
+                    ))
                     (row("Replication lag", "", &|node| render_lag(node, highest_index)))
                     (row("Requests", "last minute", &render_requests))
-                    (row("Disk sync latency", "median, 99th percentile", &|node| html! { (render_latency(json_field(&node.vitals, "disk"), "sync_ms", "slow_sync_ms")) (render_trend(node, "/disk/slow_sync_ms")) }))
-                    (row("HSM call latency", "median, 99th percentile", &|node| html! { (render_latency(json_field(&node.vitals, "hsm"), "call_ms", "slow_call_ms")) (render_trend(node, "/hsm/slow_call_ms")) }))
-                    (row("Memory", "", &|node| html! { @if let Some(bytes) = json_field(&node.vitals, "memory_bytes").as_u64() { (text::format_number(bytes >> 20)) " MiB" } }))
+                    (row("Disk sync latency", "median, 99th percentile", &|node| html! {
+                        (render_latency(
+                            json_field(&node.vitals, "disk"),
+                            "sync_ms",
+                            "slow_sync_ms",
+                        ))
+                        (render_trend(node, "/disk/slow_sync_ms"))
+                    }))
+                    (row("HSM call latency", "median, 99th percentile", &|node| html! {
+                        (render_latency(json_field(&node.vitals, "hsm"), "call_ms", "slow_call_ms"))
+                        (render_trend(node, "/hsm/slow_call_ms"))
+                    }))
+                    (row("Memory", "", &|node| html! {
+                        @if let Some(bytes) = json_field(&node.vitals, "memory_bytes").as_u64() {
+                            (text::format_number(bytes >> 20)) " MiB"
+                        }
+                    }))
                     (row("Disk used", "", &render_disk_usage))
                     (row("Version", "", &|node| html! { (node_field(node, "version")) }))
-                    @if has_zones { (row("Zone", "", &|node| html! { (node_field(node, "redundancy_zone")) })) }
-                    (row("Started", "", &|node| html! { (text::render_time(json_field(&node.vitals, "started").as_str().unwrap_or_default())) }))
+                    @if has_zones {
+                        (row("Zone", "", &|node| html! { (node_field(node, "redundancy_zone")) }))
+                    }
+                    (row("Started", "", &|node| html! {
+                        (text::render_time(
+                            json_field(&node.vitals, "started").as_str().unwrap_or_default(),
+                        ))
+                    }))
                     tr {
                         th scope="row" { "Actions" }
-                        @for (name, _) in &self.nodes { td { a.button.slim id={ "do-" (name) } href={ "/ui/cluster/nodes/" (percent_encode_path(name)) } { "Manage" span.unseen { " " (name) } } } }
+                        @for (name, _) in &self.nodes {
+                            td {
+                                a.button.slim id={ "do-" (name) }
+                                    href={ "/ui/cluster/nodes/" (percent_encode_path(name)) }
+                                {
+                                    "Manage" span.unseen { " " (name) }
+                                }
+                            }
+                        }
                     }
                 }
             }
         }
     }
 
-    /// A change of version that is in progress.
+    /// Renders the progress of an upgrade, if one is running.
     fn render_upgrade(&self) -> Markup {
         let info = self
             .autopilot
@@ -322,20 +399,36 @@ impl ClusterHealthView {
             .unwrap_or_default();
         let is_in_progress = !target.is_empty()
             && (versions.len() > 1 || !matches!(status, "" | "idle" | "disabled"));
+
         html! {
             @if is_in_progress {
                 section {
                     h2 { "Upgrade to " (target) }
-                    p.soft { @match status {
-                        "await-new-voters" => "Waiting until there are as many nodes of the new version as of the old one.",
-                        "await-server-removal" => "The new nodes are the voters. Stop the old nodes and remove them from the cluster.",
-                        "disabled" => "Automated upgrade migration is disabled.",
-                        _ => "Upgrade one node at a time, the leader last.",
-                    } }
+                    p.soft {
+                        @match status {
+                            "await-new-voters" => {
+                                "Waiting until there are as many nodes of the new version as of \
+                                 the old one."
+                            }
+                            "await-server-removal" => {
+                                "The new nodes are the voters. Stop the old nodes and remove them \
+                                 from the cluster."
+                            }
+                            "disabled" => "Automated upgrade migration is disabled.",
+                            _ => "Upgrade one node at a time, the leader last.",
+                        }
+                    }
                     ol.steps.after {
                         @for (name, node) in &self.nodes {
                             @let is_new = upgrade_version(node) == target;
-                            li class=[is_new.then_some("done")] { b { (name) } @if is_new { "Upgraded" } @else { "Running " (upgrade_version(node)) } }
+                            li class=[is_new.then_some("done")] {
+                                b { (name) }
+                                @if is_new {
+                                    "Upgraded"
+                                } @else {
+                                    "Running " (upgrade_version(node))
+                                }
+                            }
                         }
                     }
                 }
@@ -354,17 +447,41 @@ impl ClusterHealthView {
         let failed: u64 = responding_nodes()
             .filter_map(|(_, node)| hsm_field(node, "failed").as_u64())
             .sum();
+
         html! {
             section #hsm {
                 h2 { "HSM" }
                 dl.facts {
-                    dt { "Seal" } dd { @match self.seal_type.as_str() { "pkcs11" => "HSM (PKCS#11)", "static" => b.look { "No HSM: static key in the configuration" }, "shamir" => "No HSM: Shamir unseal keys", "transit" => "Transit engine of another cluster", "awskms" => "AWS KMS", "gcpckms" => "Google Cloud KMS", "azurekeyvault" => "Azure Key Vault", other => (other) } }
-                    dt { "Calls" } dd { (text::format_number(calls)) " in the last minute" @if failed > 0 { ", " b.act { (text::format_number(failed)) " failed" } } }
-                    @for (name, node) in responding_nodes() { dt { (name) } dd {
-                        @if node.can_auto_unseal() { "Healthy" }
-                        @else if node.is_unsealed() && !self.would_stay_sealed(node) { (hsm_field(node, "state").as_str().unwrap_or_default()) }
-                        @else { b.look { (hsm_field(node, "state").as_str().unwrap_or_default()) } }
-                        } }
+                    dt { "Seal" }
+                    dd {
+                        @match self.seal_type.as_str() {
+                            "pkcs11" => "HSM (PKCS#11)",
+                            "static" => b.look { "No HSM: static key in the configuration" },
+                            "shamir" => "No HSM: Shamir unseal keys",
+                            "transit" => "Transit engine of another cluster",
+                            "awskms" => "AWS KMS",
+                            "gcpckms" => "Google Cloud KMS",
+                            "azurekeyvault" => "Azure Key Vault",
+                            other => (other),
+                        }
+                    }
+                    dt { "Calls" }
+                    dd {
+                        (text::format_number(calls)) " in the last minute"
+                        @if failed > 0 { ", " b.act { (text::format_number(failed)) " failed" } }
+                    }
+                    @for (name, node) in responding_nodes() {
+                        dt { (name) }
+                        dd {
+                            @if node.can_auto_unseal() {
+                                "Healthy"
+                            } @else if node.is_unsealed() && !self.would_stay_sealed(node) {
+                                (hsm_field(node, "state").as_str().unwrap_or_default())
+                            } @else {
+                                b.look { (hsm_field(node, "state").as_str().unwrap_or_default()) }
+                            }
+                        }
+                    }
                 }
             }
         }
@@ -385,21 +502,36 @@ impl ClusterHealthView {
                 h2 { "Encryption at rest" }
                 table {
                     caption.unseen { "Encryption of each secrets engine" }
-                    thead { tr { th scope="col" { "Secrets engine" } th scope="col" { "Protection" } } }
+                    thead {
+                        tr { th scope="col" { "Secrets engine" } th scope="col" { "Protection" } }
+                    }
                     tbody {
-                        tr { td { "Keys and root tokens" } td { (frame::render_encryption_badge(user, true)) } }
-                        @for mount in mounts { tr { td.path { (mount.path) } td { (frame::render_protection_badge(user, mount)) } } }
+                        tr {
+                            td { "Keys and root tokens" }
+                            td { (frame::render_encryption_badge(user, true)) }
+                        }
+                        @for mount in mounts {
+                            tr {
+                                td.path { (mount.path) }
+                                td { (frame::render_protection_badge(user, mount)) }
+                            }
+                        }
                     }
                 }
                 @if let Some(encryptions) = key_field("encryptions").as_u64() {
-                    p.soft.small.after { "The barrier key of term " (key_field("term")) " has encrypted " (text::format_number(encryptions)) " values since " (text::render_time(key_field("install_time").as_str().unwrap_or_default())) "." }
+                    p.soft.small.after {
+                        "The barrier key of term " (key_field("term")) " has encrypted "
+                        (text::format_number(encryptions)) " values since "
+                        (text::render_time(key_field("install_time").as_str().unwrap_or_default()))
+                        "."
+                    }
                 }
             }
         }
     }
 }
 
-/// What node or leader say of a node.
+/// A string field of the node's own report, or else of the leader's.
 fn node_field<'n>(node: &'n NodeHealthView, name: &str) -> &'n str {
     let reported = json_field(&node.vitals, name).as_str();
     reported
@@ -407,7 +539,7 @@ fn node_field<'n>(node: &'n NodeHealthView, name: &str) -> &'n str {
         .unwrap_or("–")
 }
 
-/// The version by which the leader moves votes.
+/// The version that the leader uses to move votes during an upgrade.
 fn upgrade_version(node: &NodeHealthView) -> &str {
     let reported = json_field(&node.autopilot_server, "upgrade_version")
         .as_str()
@@ -416,7 +548,13 @@ fn upgrade_version(node: &NodeHealthView) -> &str {
 }
 
 fn number_or_unknown(value: &Value) -> Markup {
-    html! { @if let Some(value) = value.as_u64() { (text::format_number(value)) } @else { span.soft { "unknown" } } }
+    html! {
+        @if let Some(value) = value.as_u64() {
+            (text::format_number(value))
+        } @else {
+            span.soft { "unknown" }
+        }
+    }
 }
 
 fn render_requests(node: &NodeHealthView) -> Markup {
@@ -430,7 +568,7 @@ fn render_requests(node: &NodeHealthView) -> Markup {
     }
 }
 
-/// Where the script draws how one of the vitals has gone since the page was opened.
+/// An empty chart, in which the script plots the metric at `pointer` since the page was opened.
 fn render_trend(node: &NodeHealthView, pointer: &str) -> Markup {
     let value = node
         .vitals
@@ -439,7 +577,11 @@ fn render_trend(node: &NodeHealthView, pointer: &str) -> Markup {
         .unwrap_or_default();
     html! {
         @if node.has_responded() {
-            svg.line data-trend={ (node_field(node, "name")) (pointer) } data-value=(value) viewBox="0 0 100 10" preserveAspectRatio="none" aria-hidden="true" { polyline {} }
+            svg.line data-trend={ (node_field(node, "name")) (pointer) } data-value=(value)
+                viewBox="0 0 100 10" preserveAspectRatio="none" aria-hidden="true"
+            {
+                polyline {}
+            }
         }
     }
 }
@@ -465,15 +607,19 @@ fn render_lag(node: &NodeHealthView, highest_index: u64) -> Markup {
         @match entries {
             _ if node.is_leader() => span.soft { "leader" },
             None => span.soft { "unknown" },
-            Some(entries) if entries > HIGH_LAG_ENTRIES => b.look { (text::format_number(entries)) " entries" },
+            Some(entries) if entries > HIGH_LAG_ENTRIES => {
+                b.look { (text::format_number(entries)) " entries" }
+            }
             Some(0..=5) => "Up to date",
             Some(entries) => { (text::format_number(entries)) " entries" },
         }
-        @if !node.is_leader() && !last_contact.is_empty() { " " span.soft { "last contact " (round_go_duration(last_contact)) " ago" } }
+        @if !node.is_leader() && !last_contact.is_empty() {
+            " " span.soft { "last contact " (round_go_duration(last_contact)) " ago" }
+        }
     }
 }
 
-/// Go's `1.234567ms` without digits that nobody reads.
+/// Rounds a Go duration such as `1.234567ms` to a whole number.
 fn round_go_duration(duration: &str) -> String {
     let unit = duration
         .find(|letter: char| !letter.is_ascii_digit() && letter != '.')
@@ -485,7 +631,7 @@ fn round_go_duration(duration: &str) -> String {
     }
 }
 
-/// What is usual, and what is slow.
+/// Renders the median and the 99th percentile. `median` and `p99` name their fields in `metrics`.
 fn render_latency(metrics: &Value, median: &str, p99: &str) -> Markup {
     let format_latency = |name| {
         json_field(metrics, name).as_f64().map(|ms| {
@@ -511,7 +657,8 @@ fn render_disk_usage(node: &NodeHealthView) -> Markup {
             .as_u64()
             .unwrap_or_default()
     };
-    let (free, size) = (bytes("free_bytes"), bytes("size_bytes"));
+    let free = bytes("free_bytes");
+    let size = bytes("size_bytes");
     if size == 0 {
         return html! { span.soft { "unknown" } };
     }
@@ -523,7 +670,9 @@ fn render_disk_usage(node: &NodeHealthView) -> Markup {
     };
     html! {
         (used_percent) " % " span.soft { "of " (size >> 30) " GiB" }
-        svg class=(class) viewBox="0 0 100 8" preserveAspectRatio="none" aria-hidden="true" { rect width=(used_percent) height="8" {} }
+        svg class=(class) viewBox="0 0 100 8" preserveAspectRatio="none" aria-hidden="true" {
+            rect width=(used_percent) height="8" {}
+        }
     }
 }
 
@@ -554,10 +703,8 @@ mod tests {
 
     #[test]
     fn the_heading_is_the_answer() {
-        let (a, b) = (
-            ("a", true, true, true, true),
-            ("b", true, true, false, true),
-        );
+        let a = ("a", true, true, true, true);
+        let b = ("b", true, true, false, true);
         for (nodes, want) in [
             (vec![a], "The node is serving requests."),
             (vec![a, b], "All 2 nodes are serving requests."),

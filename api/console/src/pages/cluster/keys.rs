@@ -1,4 +1,4 @@
-//! The seals and all keys: which there are, what old ones still protect, and replacing them.
+//! The page of seal keys and barrier keys: their state, what old keys still protect, and rotation.
 
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
@@ -20,48 +20,65 @@ use crate::{
 
 const TITLE: &str = "HSM and keys";
 const REWRAP_PATH: &str = "sys/sealwrap/rewrap";
-/// The API's path, the button, and what happens.
+/// The API path, button label and description of each action.
 const KEY_ACTIONS: [(&str, &str, &str); 4] = [
     (
         "sys/rotate",
         "Rotate the barrier key",
-        "Generates a new barrier key. New values use it at once, and existing values are re-encrypted in the background. Clients are not affected.",
+        "Generates a new barrier key. New values use it at once, and existing values are \
+         re-encrypted in the background. Clients are not affected.",
     ),
     (
         ROTATE_SEAL_PATH,
         "Rotate the seal key",
-        "Generates a new seal key, which becomes active when every node can use it. The root key, the barrier key and the cluster CA are rotated with it.",
+        "Generates a new seal key, which becomes active when every node can use it. The root key, \
+         the barrier key and the cluster CA are rotated with it.",
     ),
     (
         "sys/rotate/cluster-ca",
         "Rotate the cluster CA",
-        "Replaces the CA that nodes use to authenticate each other. Existing connections stay open.",
+        "Replaces the CA that nodes use to authenticate each other. Existing connections stay \
+         open.",
     ),
     (
         REWRAP_PATH,
         "Rewrap now",
-        "Scans all stored values, counts them by key, and re-encrypts those that an old key protects.",
+        "Scans all stored values, counts them by key, and re-encrypts those that an old key \
+         protects.",
     ),
 ];
 
 /// `/ui/cluster/keys`
 pub(crate) async fn show_keys(user: ConsoleUser) -> PageResult {
     let is_started = user.uri.query() == Some("done");
-    render_page(&user, &html! { @if is_started { (page::alert(Severity::Success, &html! { "Started. The operation continues in the background." })) } }).await
+    render_page(
+        &user,
+        &html! {
+            @if is_started {
+                (page::alert(Severity::Success, &html! {
+                    "Started. The operation continues in the background."
+                }))
+            }
+        },
+    )
+    .await
 }
 
-/// Begins one of [`KEY_ACTIONS`], a rotation only after confirmation, or cancels a change of the seal key.
+/// Starts one of [`KEY_ACTIONS`], or cancels a seal key rotation. A rotation needs confirmation.
 pub(crate) async fn change_keys(user: ConsoleUser, FormBody(form): FormBody) -> PageResult {
     if form.get("do") == "cancel" {
         return cancel_seal_rotation(&user).await;
     }
+
     let Some((path, label, description)) = KEY_ACTIONS
         .iter()
         .find(|(path, ..)| *path == form.get("do"))
     else {
         return Ok(page::not_found().await.into_response());
     };
-    if let Some(warning) = rotation_warning(path).filter(|_| !form.has("sure")) {
+    if let Some(warning) = rotation_warning(path)
+        && !form.has("sure")
+    {
         let content = html! {
             div.card.narrow {
                 h1 { (label) "?" }
@@ -78,6 +95,7 @@ pub(crate) async fn change_keys(user: ConsoleUser, FormBody(form): FormBody) -> 
         };
         return user.render_page(TITLE, NavigationArea::Cluster, &content);
     }
+
     let response = user.post(path, &json!({})).await;
     if response.is_ok() {
         return Ok(Redirect::to("/ui/cluster/keys?done").into_response());
@@ -85,7 +103,7 @@ pub(crate) async fn change_keys(user: ConsoleUser, FormBody(form): FormBody) -> 
     render_page(&user, &render_error(&response)).await
 }
 
-/// Without a redirect, which would lose the warnings.
+/// Renders the result directly, because a redirect would lose the warnings.
 async fn cancel_seal_rotation(user: &ConsoleUser) -> PageResult {
     let response = user.delete(ROTATE_SEAL_PATH).await;
     if !response.is_ok() {
@@ -116,6 +134,7 @@ async fn render_page(user: &ConsoleUser, notice: &Markup) -> PageResult {
         .collect();
     let may_cancel = capabilities.allows("delete", ROTATE_SEAL_PATH)
         && capabilities.allows("sudo", ROTATE_SEAL_PATH);
+
     let content = html! {
         (super::render_cluster_tabs(user, TITLE))
         (notice)
@@ -124,11 +143,17 @@ async fn render_page(user: &ConsoleUser, notice: &Markup) -> PageResult {
             section {
                 h2 { "Key rotation" }
                 @for (path, label, description) in actions {
-                    form.choice method="post" action="/ui/cluster/keys" { p { (description) } button.button name="do" value=(path) { (label) } }
+                    form.choice method="post" action="/ui/cluster/keys" {
+                        p { (description) }
+                        button.button name="do" value=(path) { (label) }
+                    }
                 }
                 @if may_cancel {
                     form.choice method="post" action="/ui/cluster/keys" {
-                        p { "Abandons a new seal key that is not active yet. The active key stays in use." }
+                        p {
+                            "Abandons a new seal key that is not active yet. The active key stays \
+                             in use."
+                        }
                         button.button name="do" value="cancel" { "Cancel pending rotation" }
                     }
                 }
@@ -138,7 +163,7 @@ async fn render_page(user: &ConsoleUser, notice: &Markup) -> PageResult {
     user.render_page(TITLE, NavigationArea::Cluster, &content)
 }
 
-/// The live part.
+/// Renders the live region of the page.
 pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
     let (keys, seals) = tokio::join!(user.get(REWRAP_PATH), user.get("sys/seal-backend-status"));
     let keys = user.require_success(keys)?;
@@ -153,15 +178,36 @@ pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, Earl
     let is_prepared =
         array_items(keys.field("seal_keys")).any(|key| json_field(key, "state") == "prepared");
     let nodes_behind = json_strings(keys.field("nodes_behind"));
+
     Ok(html! {
-        div.head { div {
-            h1 { (heading) }
-            @if keys.field("fully_wrapped") != true { p { "Do not remove a seal until it has finished." } }
-        } }
+        div.head {
+            div {
+                h1 { (heading) }
+                @if keys.field("fully_wrapped") != true {
+                    p { "Do not remove a seal until it has finished." }
+                }
+            }
+        }
         (page::warnings(&seals.body))
-        @if let Some(reason) = keys.field("waits_for").as_str() { (page::alert(Severity::Warning, &html! { b { (if is_prepared { "The new key is not active yet. " } else { "Not finished. " }) } (page::inline_code(reason)) })) }
-        @if !nodes_behind.is_empty() { (page::alert(Severity::Warning, &html! { b { "Nodes that still unseal with an old key: " } (nodes_behind.join(", ")) })) }
-        @if let Some(time) = keys.field("break_glass_used").as_str() { (page::alert(Severity::Warning, &html! { "The break-glass key was used on " (text::render_time(time)) "." })) }
+        @if let Some(reason) = keys.field("waits_for").as_str() {
+            (page::alert(Severity::Warning, &html! {
+                b {
+                    (if is_prepared { "The new key is not active yet. " } else { "Not finished. " })
+                }
+                (page::inline_code(reason))
+            }))
+        }
+        @if !nodes_behind.is_empty() {
+            (page::alert(Severity::Warning, &html! {
+                b { "Nodes that still unseal with an old key: " }
+                (nodes_behind.join(", "))
+            }))
+        }
+        @if let Some(time) = keys.field("break_glass_used").as_str() {
+            (page::alert(Severity::Warning, &html! {
+                "The break-glass key was used on " (text::render_time(time)) "."
+            }))
+        }
         (render_seal_keys(&keys, &seals))
         div.split.even { (render_rewrap_status(&keys)) (render_barrier_keys(&keys)) }
     })
@@ -185,32 +231,63 @@ fn render_seal_keys(keys: &ApiResponse, seals: &ApiResponse) -> Markup {
             h2 { "Seal keys" }
             table {
                 caption.unseen { "Seal keys, newest first" }
-                thead { tr { th scope="col" { "Version" } th scope="col" { "Seal and label" } th scope="col" { "State" } th.num scope="col" { "Values" } } }
-                tbody { @for key in array_items(keys.field("seal_keys")).rev() { tr {
-                    td { (json_field(key, "version")) }
-                    td.path { (json_str(key, "seal")) " " span.soft { (json_str(key, "label")) } (render_destroy_verdict(key)) }
-                    td { @match json_str(key, "state") {
-                        _ if is_unavailable(json_str(key, "seal")) => b.look { "Unavailable" },
-                        "active" => b.sound { "Active" },
-                        "prepared" => b.look { "Prepared" },
-                        _ => "Decrypt only",
-                    } }
-                    td.num { @if json_field(key, "values").is_null() { span.soft { "not counted" } } @else { (format_count_field(key, "values")) } }
-                } } }
+                thead {
+                    tr {
+                        th scope="col" { "Version" }
+                        th scope="col" { "Seal and label" }
+                        th scope="col" { "State" }
+                        th.num scope="col" { "Values" }
+                    }
+                }
+                tbody {
+                    @for key in array_items(keys.field("seal_keys")).rev() {
+                        tr {
+                            td { (json_field(key, "version")) }
+                            td.path {
+                                (json_str(key, "seal")) " " span.soft { (json_str(key, "label")) }
+                                (render_destroy_verdict(key))
+                            }
+                            td {
+                                @match json_str(key, "state") {
+                                    _ if is_unavailable(json_str(key, "seal")) => {
+                                        b.look { "Unavailable" }
+                                    }
+                                    "active" => b.sound { "Active" },
+                                    "prepared" => b.look { "Prepared" },
+                                    _ => "Decrypt only",
+                                }
+                            }
+                            td.num {
+                                @if json_field(key, "values").is_null() {
+                                    span.soft { "not counted" }
+                                } @else {
+                                    (format_count_field(key, "values"))
+                                }
+                            }
+                        }
+                    }
+                }
             }
-            p.soft { (page::inline_code("Snapshots that were saved manually are not checked: `snapshot inspect` lists the keys that one needs. `operator seal keys` also lists HMAC keys.")) }
+            p.soft {
+                (page::inline_code(
+                    "Snapshots that were saved manually are not checked: `snapshot inspect` lists \
+                     the keys that one needs. `operator seal keys` also lists HMAC keys.",
+                ))
+            }
         }
     }
 }
 
-/// Whether a key may be destroyed, and why not.
+/// Renders whether a key may be destroyed and, if not, why.
 fn render_destroy_verdict(key: &Value) -> Markup {
     html! {
         @if json_field(key, "may_destroy") == true {
             div { b.sound { "May be destroyed" } }
         } @else if json_field(key, "state") != "active" {
             div { b.look { "Must be kept" } }
-            @for reason in array_items(json_field(key, "reasons")) { div.soft { (page::inline_code(json_str(reason, "message"))) } }
+            @for reason in array_items(json_field(key, "reasons")) {
+                div.soft { (page::inline_code(json_str(reason, "message"))) }
+            }
         }
     }
 }
@@ -224,18 +301,30 @@ fn render_rewrap_status(keys: &ApiResponse) -> Markup {
             h2 { "Rewrap" }
             dl.facts {
                 dt { "Status" }
-                dd { @match (is_running, ended) {
-                    (true, _) => b.look { "Running" },
-                    (false, Some(_)) => "Finished",
-                    (false, None) => "Not running",
-                } }
-                @if let Some(started) = keys.field("started").as_str() { dt { "Started" } dd { (text::render_time(started)) } }
-                @if let Some(ended) = ended.filter(|_| !is_running) { dt { "Finished" } dd { (text::render_time(ended)) } }
+                dd {
+                    @match (is_running, ended) {
+                        (true, _) => b.look { "Running" },
+                        (false, Some(_)) => "Finished",
+                        (false, None) => "Not running",
+                    }
+                }
+                @if let Some(started) = keys.field("started").as_str() {
+                    dt { "Started" } dd { (text::render_time(started)) }
+                }
+                @if let (false, Some(ended)) = (is_running, ended) {
+                    dt { "Finished" } dd { (text::render_time(ended)) }
+                }
                 dt { "Values scanned" } dd { (format_count_field(entries, "processed")) }
                 dt { "Re-encrypted" } dd { (format_count_field(entries, "succeeded")) }
-                @if json_field(entries, "failed") != 0 { dt { "Failed" } dd { b.act { (format_count_field(entries, "failed")) } } }
+                @if json_field(entries, "failed") != 0 {
+                    dt { "Failed" } dd { b.act { (format_count_field(entries, "failed")) } }
+                }
                 @for value in array_items(keys.field("unreadable")) {
-                    dt { "Unreadable" } dd { span.path { (json_str(value, "mount")) (json_str(value, "path")) } " " span.soft { (json_str(value, "error")) } }
+                    dt { "Unreadable" }
+                    dd {
+                        span.path { (json_str(value, "mount")) (json_str(value, "path")) } " "
+                        span.soft { (json_str(value, "error")) }
+                    }
                 }
             }
         }
@@ -248,12 +337,28 @@ fn render_barrier_keys(keys: &ApiResponse) -> Markup {
             h2 { "Barrier keys" }
             table {
                 caption.unseen { "Barrier keys, newest first" }
-                thead { tr { th scope="col" { "Key term" } th scope="col" { "Installed" } th scope="col" { "State" } } }
-                tbody { @for key in array_items(keys.field("barrier_keys")).rev() { tr {
-                    td { (json_field(key, "term")) }
-                    td { (text::render_time(json_str(key, "install_time"))) }
-                    td { @if json_field(key, "active") == true { b.sound { "Active" } } @else { "Decrypt only" } }
-                } } }
+                thead {
+                    tr {
+                        th scope="col" { "Key term" }
+                        th scope="col" { "Installed" }
+                        th scope="col" { "State" }
+                    }
+                }
+                tbody {
+                    @for key in array_items(keys.field("barrier_keys")).rev() {
+                        tr {
+                            td { (json_field(key, "term")) }
+                            td { (text::render_time(json_str(key, "install_time"))) }
+                            td {
+                                @if json_field(key, "active") == true {
+                                    b.sound { "Active" }
+                                } @else {
+                                    "Decrypt only"
+                                }
+                            }
+                        }
+                    }
+                }
             }
         }
     }

@@ -13,7 +13,7 @@ use crate::{
     request::{form::FormBody, outcome::PageResult, params::QueryParams, user::ConsoleUser},
 };
 
-/// Most that are shown of one folder.
+/// The maximum number of entries shown for one prefix.
 const MAX_ROWS: usize = 1_000;
 
 fn leases_url(prefix: &str) -> String {
@@ -26,6 +26,7 @@ pub(crate) async fn list_leases(user: ConsoleUser, QueryParams(query): QueryPara
     if !prefix.is_empty() && !prefix.ends_with('/') {
         return show_lease(&user, prefix).await;
     }
+
     let path = format!("sys/leases/lookup/{prefix}");
     let lookup = user.list(path.trim_end_matches('/'));
     let irrevocable = [("type", "irrevocable")];
@@ -35,22 +36,40 @@ pub(crate) async fn list_leases(user: ConsoleUser, QueryParams(query): QueryPara
         404 => Vec::new(),
         _ => user.require_success(response)?.keys(),
     };
+
     let revoke_path = format!("sys/leases/revoke-prefix/{}", prefix.trim_end_matches('/'));
     let may_revoke = user
         .capabilities_at(&[&revoke_path])
         .await
         .allows_write(&revoke_path);
+
     let content = html! {
         (super::render_cluster_tabs(&user, "Leases"))
         (render_irrevocable_leases(&irrevocable))
-        div.head { @if prefix.is_empty() { h1 { "Leases" } } @else { (page::breadcrumb(&ancestor_links(prefix), last_segment(prefix))) } }
-        @if names.is_empty() { p { "No leases." } } @else {
+        div.head {
+            @if prefix.is_empty() {
+                h1 { "Leases" }
+            } @else {
+                (page::breadcrumb(&ancestor_links(prefix), last_segment(prefix)))
+            }
+        }
+        @if names.is_empty() {
+            p { "No leases." }
+        } @else {
             table {
                 caption.unseen { "Leases" }
                 thead { tr { th scope="col" { "Lease or prefix" } } }
-                tbody { @for name in names.iter().take(MAX_ROWS) { tr { td.path { a href=(leases_url(&format!("{prefix}{name}"))) { (name) } } } } }
+                tbody {
+                    @for name in names.iter().take(MAX_ROWS) {
+                        tr {
+                            td.path { a href=(leases_url(&format!("{prefix}{name}"))) { (name) } }
+                        }
+                    }
+                }
             }
-            @if names.len() > MAX_ROWS { p.hint { (names.len() - MAX_ROWS) " more are not shown." } }
+            @if names.len() > MAX_ROWS {
+                p.hint { (names.len() - MAX_ROWS) " more are not shown." }
+            }
             @if !prefix.is_empty() && may_revoke {
                 form.after method="post" action="/ui/cluster/leases" {
                     button.button.danger name="ask" value=(prefix) { "Revoke all" }
@@ -61,7 +80,7 @@ pub(crate) async fn list_leases(user: ConsoleUser, QueryParams(query): QueryPara
     user.render_page("Leases", NavigationArea::Cluster, &content)
 }
 
-/// What could not be revoked.
+/// An alert about expired leases that could not be revoked.
 fn render_irrevocable_leases(irrevocable: &ApiResponse) -> Markup {
     let lease_count = irrevocable
         .field("lease_count")
@@ -77,9 +96,20 @@ fn render_irrevocable_leases(irrevocable: &ApiResponse) -> Markup {
     html! {
         @if lease_count > 0 {
             (page::alert(Severity::Error, &html! {
-                b { (pluralize(usize::try_from(lease_count).unwrap_or(usize::MAX), "lease has", "leases have")) " expired but could not be revoked. " }
+                b {
+                    (pluralize(
+                        usize::try_from(lease_count).unwrap_or(usize::MAX),
+                        "lease has",
+                        "leases have",
+                    ))
+                    " expired but could not be revoked. "
+                }
                 "The credentials may still be valid. The server keeps retrying the revocation."
-                @for lease in leases.take(10) { br; span.path { (string_field(lease, "lease_id")) } ": " (string_field(lease, "error")) }
+                @for lease in leases.take(10) {
+                    br;
+                    span.path { (string_field(lease, "lease_id")) } ": "
+                    (string_field(lease, "error"))
+                }
             }))
         }
     }
@@ -97,24 +127,41 @@ async fn show_lease(user: &ConsoleUser, id: &str) -> PageResult {
         div.head { (page::breadcrumb(&ancestor_links(id), last_segment(id))) }
         dl.facts {
             dt { "Issued" } dd { (text::render_time(string_field("issue_time"))) }
-            dt { "Expires" } dd { @if string_field("expire_time").is_empty() { "Never" } @else { (text::render_time(string_field("expire_time"))) } }
-            dt { "Renewable" } dd { @if response.field("renewable") == true { "Yes" } @else { "No" } }
+            dt { "Expires" }
+            dd {
+                @if string_field("expire_time").is_empty() {
+                    "Never"
+                } @else {
+                    (text::render_time(string_field("expire_time")))
+                }
+            }
+            dt { "Renewable" }
+            dd { @if response.field("renewable") == true { "Yes" } @else { "No" } }
         }
         form.after method="post" action="/ui/cluster/leases" {
-            @if capabilities.allows_write("sys/leases/revoke") { button.button.danger name="ask" value=(id) { "Revoke lease" } }
+            @if capabilities.allows_write("sys/leases/revoke") {
+                button.button.danger name="ask" value=(id) { "Revoke lease" }
+            }
         }
     };
     user.render_page("Leases", NavigationArea::Cluster, &content)
 }
 
-/// Ends what the form names, once they are sure.
+/// Revokes the lease or prefix that the form names, after confirmation.
 pub(crate) async fn revoke_leases(user: ConsoleUser, FormBody(form): FormBody) -> PageResult {
     if let Some(lease_or_prefix) = form.get_non_empty("ask") {
         let is_prefix = lease_or_prefix.ends_with('/');
         let content = html! {
             div.card.narrow {
-                h1 { "Revoke " @if is_prefix { "all leases under " } span.path { (lease_or_prefix) } "?" }
-                p { "The leased credentials or tokens stop working immediately. This cannot be undone." }
+                h1 {
+                    "Revoke "
+                    @if is_prefix { "all leases under " }
+                    span.path { (lease_or_prefix) } "?"
+                }
+                p {
+                    "The leased credentials or tokens stop working immediately. This cannot be \
+                     undone."
+                }
                 form method="post" action="/ui/cluster/leases" {
                     div.actions.after {
                         button.button.danger name="end" value=(lease_or_prefix) { "Revoke" }
@@ -125,6 +172,7 @@ pub(crate) async fn revoke_leases(user: ConsoleUser, FormBody(form): FormBody) -
         };
         return user.render_page("Leases", NavigationArea::Cluster, &content);
     }
+
     let lease_or_prefix = form.get("end");
     let response = if lease_or_prefix.ends_with('/') {
         let path = format!(
@@ -137,6 +185,7 @@ pub(crate) async fn revoke_leases(user: ConsoleUser, FormBody(form): FormBody) -
         user.post("sys/leases/revoke", &body).await
     };
     user.require_success(response)?;
+
     let ancestors = ancestor_links(lease_or_prefix);
     let redirect_url = ancestors
         .last()
@@ -149,7 +198,7 @@ fn last_segment(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// The folders above, with their addresses.
+/// The name and URL of each prefix above `path`.
 fn ancestor_links(path: &str) -> Vec<(String, String)> {
     let path = path.trim_end_matches('/');
     if path.is_empty() {

@@ -1,8 +1,8 @@
-//! The live part of the cluster's page, as server-sent events: each is the whole part anew.
+//! Streams the live region of a cluster page as server-sent events. Each event replaces the whole region.
 //!
 //! Invariants
-//! - Each event is asked for with the user's token: a stream says nothing any more once the token or the session has ended.
-//! - Streams are bounded in number and time, and end when the node is about to stop: nothing waits for them.
+//! - Each event is rendered from requests with the user's token, so a stream ends when the token or the session does.
+//! - Streams are limited in number and duration, and end when the node is about to stop, so that they do not delay its shutdown.
 
 use std::{
     convert::Infallible,
@@ -21,9 +21,9 @@ use tokio::sync::Semaphore;
 use super::{health::ClusterHealthView, keys, replication};
 use crate::request::{params::QueryParams, user::ConsoleUser};
 
-/// Streams of one node.
+/// The maximum number of concurrent streams on one node.
 const MAX_STREAMS: usize = 200;
-/// A browser opens another one then.
+/// After this time the stream ends, and the browser opens a new one.
 const MAX_STREAM_DURATION: Duration = Duration::from_secs(600);
 const UPDATE_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -42,33 +42,40 @@ pub(crate) async fn stream_updates(user: ConsoleUser, QueryParams(query): QueryP
         "replication" => LiveRegion::Replication,
         _ => LiveRegion::Health,
     };
+
     static STREAM_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(MAX_STREAMS));
     let Ok(permit) = STREAM_PERMITS.try_acquire() else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
+
     let deadline = Instant::now() + MAX_STREAM_DURATION;
     let events = stream::unfold((Some(user), permit), move |(user, permit)| async move {
-        let user = user.filter(|_| Instant::now() < deadline)?;
+        let user = user?;
+        if Instant::now() >= deadline {
+            return None;
+        }
         tokio::time::sleep(UPDATE_INTERVAL).await;
         let (event, user) = next_event(user, region).await.unzip();
         let event = event.unwrap_or_else(|| "event: end\ndata:\n\n".to_owned());
         Some((Ok::<_, Infallible>(Bytes::from(event)), (user, permit)))
     });
+
     let headers = [
         ("content-type", "text/event-stream"),
-        // nginx would hold the events back.
+        // nginx would otherwise buffer the events.
         ("x-accel-buffering", "no"),
     ];
     (headers, Body::from_stream(events)).into_response()
 }
 
-/// `None`: there is nothing more to say.
+/// Renders the next event; `None` if the stream must end.
 async fn next_event(user: ConsoleUser, region: LiveRegion) -> Option<(String, ConsoleUser)> {
     let user = user.refresh().await?;
     let health = user.get("sys/health").await;
     if health.status == 503 {
         return None;
     }
+
     let region = match region {
         LiveRegion::Keys => keys::render_key_status(&user).await.ok()?,
         LiveRegion::Replication => replication::state(&user).await.ok()?,

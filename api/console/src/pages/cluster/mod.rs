@@ -19,7 +19,7 @@ use maud::{Markup, html};
 pub(crate) use self::{
     audit::{change_audit, show_audit},
     keys::{change_keys, show_keys},
-    leases::{list_leases, revoke_leases as end_leases},
+    leases::{list_leases, revoke_leases},
     live::stream_updates,
     node::{change_node, show_node},
     quotas::list_quotas,
@@ -35,7 +35,7 @@ use crate::{
     },
 };
 
-/// Name and address of each page, and the paths at one of which it takes a right.
+/// The name and URL of each page, and its API paths. The tab is shown to a user with a capability at one of them.
 #[rustfmt::skip]
 const TABS: [(&str, &str, &[&str]); 9] = [
     ("Health",       "/ui/cluster",           &["sys/nodes", "sys/storage/raft/autopilot/state"]),
@@ -73,6 +73,9 @@ pub(crate) async fn show_health(user: ConsoleUser) -> PageResult {
         return Ok(Redirect::to(first_url).into_response());
     }
     let health = health::ClusterHealthView::load(&user).await?;
-    let content = html! { (render_cluster_tabs(&user, "Health")) (page::live_region("health", &health.render(&user))) };
+    let content = html! {
+        (render_cluster_tabs(&user, "Health"))
+        (page::live_region("health", &health.render(&user)))
+    };
     user.render_page("Cluster", NavigationArea::Cluster, &content)
 }

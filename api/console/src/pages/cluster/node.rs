@@ -1,4 +1,4 @@
-//! A node's part in the cluster, and changing it. Each button says before what will happen.
+//! The page of one node: its role in the cluster, and actions that change it. Each button describes its effect.
 
 use axum::{
     extract::Path,
@@ -16,34 +16,43 @@ use crate::{
     request::{form::FormBody, outcome::PageResult, user::ConsoleUser},
 };
 
-/// What can be done: the form's word, the button, and what happens.
-type NodeAction = (&'static str, &'static str, &'static str);
+/// A button that changes a node's role.
+#[derive(Clone, Copy)]
+struct NodeAction {
+    /// The value of `do` in the form.
+    name: &'static str,
+    label: &'static str,
+    description: &'static str,
+}
 
-const STEP_DOWN: NodeAction = (
-    "hand-over",
-    "Step down",
-    "Transfers leadership to another node. Requests are delayed briefly and do not fail. Do this before you stop the node.",
-);
-const MAKE_LEADER: NodeAction = (
-    "lead",
-    "Make leader",
-    "Transfers leadership to this node. Requests are delayed briefly and do not fail.",
-);
-const DEMOTE: NodeAction = (
-    "demote",
-    "Demote to non-voter",
-    "The node keeps replicating data and serving reads, but does not count toward quorum.",
-);
-const PROMOTE: NodeAction = (
-    "promote",
-    "Promote to voter",
-    "The node counts toward quorum and can become the leader.",
-);
-const REMOVE: NodeAction = (
-    "remove",
-    "Remove from the cluster",
-    "Removes the node permanently. To rejoin, it must start with an empty data directory. The request is rejected if too few voters would remain.",
-);
+const STEP_DOWN: NodeAction = NodeAction {
+    name: "hand-over",
+    label: "Step down",
+    description: "Transfers leadership to another node. Requests are delayed briefly and do not \
+                  fail. Do this before you stop the node.",
+};
+const MAKE_LEADER: NodeAction = NodeAction {
+    name: "lead",
+    label: "Make leader",
+    description: "Transfers leadership to this node. Requests are delayed briefly and do not fail.",
+};
+const DEMOTE: NodeAction = NodeAction {
+    name: "demote",
+    label: "Demote to non-voter",
+    description: "The node keeps replicating data and serving reads, but does not count toward \
+                  quorum.",
+};
+const PROMOTE: NodeAction = NodeAction {
+    name: "promote",
+    label: "Promote to voter",
+    description: "The node counts toward quorum and can become the leader.",
+};
+const REMOVE: NodeAction = NodeAction {
+    name: "remove",
+    label: "Remove from the cluster",
+    description: "Removes the node permanently. To rejoin, it must start with an empty data \
+                  directory. The request is rejected if too few voters would remain.",
+};
 
 pub(crate) async fn show_node(user: ConsoleUser, Path(name): Path<String>) -> PageResult {
     render_page(&user, &name, None).await
@@ -54,6 +63,7 @@ async fn render_page(user: &ConsoleUser, name: &str, error: Option<&str>) -> Pag
     let Some(node) = health.nodes.get(name) else {
         return Ok(page::not_found().await.into_response());
     };
+
     let actions = match (node.is_leader(), node.is_voter()) {
         (true, _) => vec![STEP_DOWN, REMOVE],
         (false, true) => vec![MAKE_LEADER, DEMOTE, REMOVE],
@@ -62,43 +72,73 @@ async fn render_page(user: &ConsoleUser, name: &str, error: Option<&str>) -> Pag
     let allowed_actions: Vec<_> = {
         let paths = actions
             .iter()
-            .map(|(action, ..)| action_request(action, name).0);
+            .map(|action| action_request(action.name, name).0);
         let paths: Vec<_> = paths.collect();
         let capabilities = user.capabilities_at(&paths).await;
         actions
             .into_iter()
-            .filter(|(action, ..)| capabilities.allows_write(action_request(action, name).0))
+            .filter(|action| capabilities.allows_write(action_request(action.name, name).0))
             .collect()
     };
+
     let restart_check = user.get(&format!("sys/nodes/{name}/restart-check")).await;
     let content = html! {
         (super::render_cluster_tabs(user, "Health"))
-        div.head { div { (page::breadcrumb(&[("Nodes".to_owned(), "/ui/cluster".to_owned())], name)) p.soft { (node.role_label()) } } }
-        @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Request failed. " } (reason) })) }
-        @match restart_check.status {
-            200 => (page::alert(Severity::Success, &html! { b { "It is safe to restart " (name) " now. " } "This was checked when the page was loaded." })),
-            403 => {},
-            _ => (page::alert(Severity::Warning, &html! { b { "Not safe to restart. " } (restart_check.error_message()) })),
+        div.head {
+            div {
+                (page::breadcrumb(&[("Nodes".to_owned(), "/ui/cluster".to_owned())], name))
+                p.soft { (node.role_label()) }
+            }
         }
-        @if allowed_actions.is_empty() { p { "Your policies do not allow changing this node’s role." } }
+        @if let Some(reason) = error {
+            (page::alert(Severity::Error, &html! { b { "Request failed. " } (reason) }))
+        }
+        @match restart_check.status {
+            200 => {
+                (page::alert(Severity::Success, &html! {
+                    b { "It is safe to restart " (name) " now. " }
+                    "This was checked when the page was loaded."
+                }))
+            }
+            403 => {},
+            _ => {
+                (page::alert(Severity::Warning, &html! {
+                    b { "Not safe to restart. " }
+                    (restart_check.error_message())
+                }))
+            }
+        }
+        @if allowed_actions.is_empty() {
+            p { "Your policies do not allow changing this node’s role." }
+        }
         @for action in allowed_actions { (render_action_form(name, action)) }
     };
     user.render_page(name, NavigationArea::Cluster, &content)
 }
 
-fn render_action_form(name: &str, (action, label, description): NodeAction) -> Markup {
+fn render_action_form(name: &str, action: NodeAction) -> Markup {
+    let is_removal = action.name == REMOVE.name;
     html! {
         form.choice method="post" action={ "/ui/cluster/nodes/" (percent_encode_path(name)) } {
             p {
-                (description)
-                @if action == "remove" { label.tick.after { input type="checkbox" name="sure" required; span { "Yes, remove " (name) " permanently." } } }
+                (action.description)
+                @if is_removal {
+                    label.tick.after {
+                        input type="checkbox" name="sure" required;
+                        span { "Yes, remove " (name) " permanently." }
+                    }
+                }
             }
-            button class=(if action == "remove" { "button danger" } else { "button" }) name="do" value=(action) { (label) }
+            button class=(if is_removal { "button danger" } else { "button" }) name="do"
+                value=(action.name)
+            {
+                (action.label)
+            }
         }
     }
 }
 
-/// Where the API has it, and what it is told.
+/// The API path and request body of an action on the node `name`.
 fn action_request(action: &str, name: &str) -> (&'static str, serde_json::Value) {
     let server = json!({ "server_id": name });
     match action {
@@ -116,13 +156,13 @@ pub(crate) async fn change_node(
     FormBody(form): FormBody,
 ) -> PageResult {
     let actions = [STEP_DOWN, MAKE_LEADER, DEMOTE, PROMOTE, REMOVE];
-    let Some((action, ..)) = actions
+    let Some(action) = actions
         .into_iter()
-        .find(|(action, ..)| *action == form.get("do"))
+        .find(|action| action.name == form.get("do"))
     else {
         return render_page(&user, &name, None).await;
     };
-    let (path, body) = action_request(action, &name);
+    let (path, body) = action_request(action.name, &name);
     let response = user.post(path, &body).await;
     if !response.is_ok() {
         return render_page(&user, &name, Some(&response.error_message())).await;

@@ -1,4 +1,4 @@
-//! Quotas: how many requests and how many leases there may be, and where.
+//! The page of rate limit and lease count quotas.
 
 use futures_util::future::join_all;
 use maud::html;
@@ -35,6 +35,7 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
         let quotas: Vec<ApiResponse> = join_all(reads).await;
         tables.push((kind, title, empty_message, names, quotas));
     }
+
     let limit = |response: &ApiResponse| {
         let format_count = |value: &Value| value.as_u64().map(format_number);
         let leases =
@@ -48,6 +49,7 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
             )
         })
     };
+
     let capabilities = user
         .capabilities_at(&["sys/quotas/rate-limit/", "sys/quotas/lease-count/"])
         .await;
@@ -58,22 +60,51 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
             @for (kind, title, empty_message, names, quotas) in &tables {
                 section {
                     h2 { (title) }
-                    @if names.is_empty() { p.after { (empty_message) } } @else {
+                    @if names.is_empty() {
+                        p.after { (empty_message) }
+                    } @else {
                         table.after {
                             caption.unseen { (title) }
-                            thead { tr { th scope="col" { "Quota" } th scope="col" { "Path" } th scope="col" { "Limit" } } }
+                            thead {
+                                tr {
+                                    th scope="col" { "Quota" }
+                                    th scope="col" { "Path" }
+                                    th scope="col" { "Limit" }
+                                }
+                            }
                             tbody {
                                 @for (name, response) in names.iter().zip(quotas) {
                                     tr {
-                                        td.path { a href=(endpoints::explorer_url(&format!("sys/quotas/{kind}/{name}"))) { (name) } }
-                                        td.path { @let path = response.field("path").as_str().unwrap_or_default(); @if path.is_empty() { "all paths" } @else { (path) } }
+                                        td.path {
+                                            a href=(endpoints::explorer_url(
+                                                &format!("sys/quotas/{kind}/{name}"),
+                                            )) {
+                                                (name)
+                                            }
+                                        }
+                                        td.path {
+                                            @let path = response.field("path")
+                                                .as_str()
+                                                .unwrap_or_default();
+                                            @if path.is_empty() { "all paths" } @else { (path) }
+                                        }
                                         td { (limit(response)) }
                                     }
                                 }
                             }
                         }
                     }
-                    @if capabilities.allows_write(&format!("sys/quotas/{kind}/")) { p.after { a.button href=(endpoints::form::form_url("sys/", &format!("quotas/{kind}/{{name}}"), "post")) { "New " (title.to_ascii_lowercase()) " quota" } } }
+                    @if capabilities.allows_write(&format!("sys/quotas/{kind}/")) {
+                        p.after {
+                            a.button href=(endpoints::form::form_url(
+                                "sys/",
+                                &format!("quotas/{kind}/{{name}}"),
+                                "post",
+                            )) {
+                                "New " (title.to_ascii_lowercase()) " quota"
+                            }
+                        }
+                    }
                 }
             }
         }

@@ -1,9 +1,9 @@
-//! Snapshots: save one now, and those that are taken by themselves.
+//! The page of snapshots: manual download, and the schedules of automated snapshots.
 
 use axum::response::IntoResponse as _;
 use futures_util::future::join_all;
 use http::header::CONTENT_DISPOSITION;
-use maud::html;
+use maud::{Markup, html};
 use serde_json::Value;
 
 use crate::{
@@ -23,14 +23,78 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
     } else {
         user.require_success(names)?.keys()
     };
+
     let reads = names.iter().map(async |name| {
-        let (config, status) = (
-            format!("{AUTO_SNAPSHOT_PATH}/config/{name}"),
-            format!("{AUTO_SNAPSHOT_PATH}/status/{name}"),
-        );
+        let config = format!("{AUTO_SNAPSHOT_PATH}/config/{name}");
+        let status = format!("{AUTO_SNAPSHOT_PATH}/status/{name}");
         tokio::join!(user.get(&config), user.get(&status))
     });
     let schedules: Vec<(ApiResponse, ApiResponse)> = join_all(reads).await;
+
+    let content = html! {
+        (super::render_cluster_tabs(&user, "Snapshots"))
+        div.split {
+            div {
+                h1 { "Snapshots" }
+                @if is_forbidden {
+                    p.after { "Your policies do not allow listing snapshot schedules." }
+                } @else if names.is_empty() {
+                    p.after { "No automated snapshots are configured." }
+                } @else {
+                    table.after {
+                        caption.unseen { "Schedules" }
+                        thead {
+                            tr {
+                                th scope="col" { "Schedule" }
+                                th scope="col" { "Interval" }
+                                th scope="col" { "Last snapshot" }
+                                th scope="col" { "Status" }
+                            }
+                        }
+                        tbody {
+                            @for (name, (config, status)) in names.iter().zip(&schedules) {
+                                (render_schedule_row(name, config, status))
+                            }
+                        }
+                    }
+                }
+                @if user.capabilities.allows_write(&format!("{AUTO_SNAPSHOT_PATH}/config/")) {
+                    p.after {
+                        a.button href=(endpoints::form::form_url(
+                            "sys/",
+                            "storage/raft/snapshot-auto/config/{name}",
+                            "post",
+                        )) {
+                            "New schedule"
+                        }
+                    }
+                }
+            }
+            section {
+                h2 { "Manual snapshot" }
+                p {
+                    "Downloads all current data, encrypted as it is on disk. Restoring it requires \
+                     the seal key or the unseal keys, so back those up separately."
+                }
+                @if user.capabilities.allows("read", "sys/storage/raft/snapshot") {
+                    form.after method="post" action="/ui/cluster/snapshot" {
+                        button.button.main { "Download snapshot" }
+                    }
+                }
+                p.hint.after {
+                    "To restore a snapshot, run "
+                    code { "strongroom operator raft snapshot restore" } ". With "
+                    code { "-verify-only" }
+                    ", every node checks that it can decrypt the snapshot’s keys, and nothing is \
+                     changed."
+                }
+            }
+        }
+    };
+    user.render_page("Snapshots", NavigationArea::Cluster, &content)
+}
+
+fn render_schedule_row(name: &str, config: &ApiResponse, status: &ApiResponse) -> Markup {
     let text_or_empty = |value: &Value| {
         if value.is_null() {
             String::new()
@@ -38,46 +102,37 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
             text::format_value(value)
         }
     };
-    let content = html! {
-        (super::render_cluster_tabs(&user, "Snapshots"))
-        div.split {
-            div {
-                h1 { "Snapshots" }
-                @if is_forbidden { p.after { "Your policies do not allow listing snapshot schedules." } }
-                @else if names.is_empty() { p.after { "No automated snapshots are configured." } }
-                @else {
-                    table.after {
-                        caption.unseen { "Schedules" }
-                        thead { tr { th scope="col" { "Schedule" } th scope="col" { "Interval" } th scope="col" { "Last snapshot" } th scope="col" { "Status" } } }
-                        tbody {
-                            @for (name, (config, status)) in names.iter().zip(&schedules) {
-                                @let errors = status.field("consecutive_errors").as_u64().unwrap_or_default();
-                                tr {
-                                    td.path { a href=(endpoints::explorer_url(&format!("{AUTO_SNAPSHOT_PATH}/config/{name}"))) { (name) } }
-                                    td { (config.field("interval").as_u64().map_or_else(|| text_or_empty(config.field("interval")), text::format_rounded_duration)) }
-                                    td { (text::render_time(&text_or_empty(status.field("last_snapshot_end")))) }
-                                    td { @if errors > 0 { b.act { (text::pluralize(usize::try_from(errors).unwrap_or(usize::MAX), "failure", "failures")) " in a row" } " " (text_or_empty(status.field("last_snapshot_error"))) } @else if text_or_empty(status.field("last_snapshot_url")).is_empty() { span.soft { "No snapshot yet" } } @else { "Healthy" } }
-                                }
-                            }
-                        }
-                    }
+    let url = endpoints::explorer_url(&format!("{AUTO_SNAPSHOT_PATH}/config/{name}"));
+    let interval = match config.field("interval").as_u64() {
+        Some(seconds) => text::format_rounded_duration(seconds),
+        None => text_or_empty(config.field("interval")),
+    };
+    let errors = status
+        .field("consecutive_errors")
+        .as_u64()
+        .unwrap_or_default();
+    let errors = usize::try_from(errors).unwrap_or(usize::MAX);
+
+    html! {
+        tr {
+            td.path { a href=(url) { (name) } }
+            td { (interval) }
+            td { (text::render_time(&text_or_empty(status.field("last_snapshot_end")))) }
+            td {
+                @if errors > 0 {
+                    b.act { (text::pluralize(errors, "failure", "failures")) " in a row" }
+                    " " (text_or_empty(status.field("last_snapshot_error")))
+                } @else if text_or_empty(status.field("last_snapshot_url")).is_empty() {
+                    span.soft { "No snapshot yet" }
+                } @else {
+                    "Healthy"
                 }
-                @if user.capabilities.allows_write(&format!("{AUTO_SNAPSHOT_PATH}/config/")) { p.after { a.button href=(endpoints::form::form_url("sys/", "storage/raft/snapshot-auto/config/{name}", "post")) { "New schedule" } } }
-            }
-            section {
-                h2 { "Manual snapshot" }
-                p { "Downloads all current data, encrypted as it is on disk. Restoring it requires the seal key or the unseal keys, so back those up separately." }
-                @if user.capabilities.allows("read", "sys/storage/raft/snapshot") {
-                    form.after method="post" action="/ui/cluster/snapshot" { button.button.main { "Download snapshot" } }
-                }
-                p.hint.after { "To restore a snapshot, run " code { "strongroom operator raft snapshot restore" } ". With " code { "-verify-only" } ", every node checks that it can decrypt the snapshot’s keys, and nothing is changed." }
             }
         }
-    };
-    user.render_page("Snapshots", NavigationArea::Cluster, &content)
+    }
 }
 
-/// The file. By a form only: no link from elsewhere may put all data into somebody's downloads.
+/// Streams a snapshot. It takes a form, so that a link on another site cannot put all data into a user's downloads.
 pub(crate) async fn download_snapshot(user: ConsoleUser) -> PageResult {
     let request = ApiCall {
         namespace: "",

@@ -1,4 +1,4 @@
-//! The feature level: whether an upgrade can be finalized, and which node is in the way.
+//! The page of the feature level: whether an upgrade can be finalized, and which node blocks it.
 
 use maud::html;
 use serde_json::Value;
@@ -29,25 +29,39 @@ pub(crate) async fn show_upgrade(user: ConsoleUser) -> PageResult {
         h1 { "Feature level " (text::format_value(status.field("active"))) }
         @if status.field("can_finalize").as_bool() == Some(true) {
             (page::alert(Severity::Warning, &html! {
-                "Every node supports level " (text::format_value(status.field("possible"))) ". Save a snapshot, then run "
-                code { "strongroom operator upgrade finalize" } ". After that, older versions cannot start or join."
+                "Every node supports level " (text::format_value(status.field("possible")))
+                ". Save a snapshot, then run "
+                code { "strongroom operator upgrade finalize" }
+                ". After that, older versions cannot start or join."
             }))
         } @else if is_upgrading {
-            p.after { "The upgrade can be finalized when every node responds and supports a higher level. Until then it can be rolled back." }
+            p.after {
+                "The upgrade can be finalized when every node responds and supports a higher \
+                 level. Until then it can be rolled back."
+            }
         } @else {
             p.after { "There is no upgrade to finalize." }
         }
         table.after {
             caption.unseen { "Nodes" }
-            thead { tr { th scope="col" { "Node" } th scope="col" { "Version" } th scope="col" { "Supported levels" } } }
+            thead {
+                tr {
+                    th scope="col" { "Node" }
+                    th scope="col" { "Version" }
+                    th scope="col" { "Supported levels" }
+                }
+            }
             tbody {
                 @for member in members {
                     tr {
                         td.path { (field(member, "node_id")) }
                         td { (field(member, "version")) }
                         td {
-                            @if json_field(member, "reachable").as_bool() == Some(true) { (field(member, "min_level")) " to " (field(member, "max_level")) }
-                            @else { b.act { "Not responding" } }
+                            @if json_field(member, "reachable").as_bool() == Some(true) {
+                                (field(member, "min_level")) " to " (field(member, "max_level"))
+                            } @else {
+                                b.act { "Not responding" }
+                            }
                         }
                     }
                 }

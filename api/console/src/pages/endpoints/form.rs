@@ -38,18 +38,20 @@ use crate::{
 
 /// Marks a form that was rendered while its entry did not exist.
 const NEW_ENTRY_INPUT: &str = "new";
-/// Checkboxes with which the user overrides a check.
+/// The name and label of each checkbox with which the user overrides a check.
 const OVERWRITE: (&str, &str) = ("overwrite", "Overwrite the entry if it exists");
 const UNKNOWN_POLICIES: (&str, &str) = ("unknown-policies", "Use policies that do not exist yet");
 const CLEAR_SECRETS: (&str, &str) = ("clear-secrets", "Save without the stored secret");
-/// Of a long form, these come first and in this order; the others are folded away.
+/// In a long form, these fields come first and in this order. The others are collapsed.
 #[rustfmt::skip]
 const PRIMARY_FIELDS: [&str; 32] = [
-    "name", "description", "type", "plugin_name", "connection_url", "url", "username", "password", "allowed_roles", "db_name", "creation_statements",
-    "plaintext", "ciphertext", "common_name", "alt_names", "certificate", "csr", "allowed_domains", "allow_subdomains", "allow_bare_domains", "key_type", "policies", "token_policies",
-    "ttl", "default_ttl", "max_ttl", "token_ttl", "default_lease_ttl", "max_lease_ttl", "seal_wrap", "rate", "interval",
+    "name", "description", "type", "plugin_name", "connection_url", "url", "username", "password",
+    "allowed_roles", "db_name", "creation_statements", "plaintext", "ciphertext", "common_name",
+    "alt_names", "certificate", "csr", "allowed_domains", "allow_subdomains", "allow_bare_domains",
+    "key_type", "policies", "token_policies", "ttl", "default_ttl", "max_ttl", "token_ttl",
+    "default_lease_ttl", "max_lease_ttl", "seal_wrap", "rate", "interval",
 ];
-/// Where what is changed below these paths is seen afterwards.
+/// API path prefixes, and the page that is shown after a change below them.
 const DEDICATED_PAGES: [(&str, &str); 7] = [
     ("sys/mounts/", "/ui/secrets/"),
     ("sys/auth/", "/ui/access/methods"),
@@ -60,7 +62,7 @@ const DEDICATED_PAGES: [(&str, &str); 7] = [
     ("identity/group/", "/ui/access/people"),
 ];
 
-/// What an address or a form wants done.
+/// Parses the `do` parameter of a URL or a form.
 pub(super) fn parse_method(name: &str) -> Option<ApiMethod> {
     match name {
         "post" => Some(ApiMethod::Post),
@@ -69,7 +71,7 @@ pub(super) fn parse_method(name: &str) -> Option<ApiMethod> {
     }
 }
 
-/// The form of a path that has parameters: they are asked for.
+/// The URL of the form for a path pattern. The form has inputs for the pattern's parameters.
 pub(crate) fn form_url(mount: &str, pattern: &str, action: &str) -> String {
     with_query(
         &super::explorer_url(mount),
@@ -77,7 +79,7 @@ pub(crate) fn form_url(mount: &str, pattern: &str, action: &str) -> String {
     )
 }
 
-/// The path that a form is about, and whether its parameters have to be asked for.
+/// The path that a form addresses, and whether the form needs inputs for its parameters.
 fn resolve_path<'s>(
     location: &ExplorerLocation,
     spec: &'s EngineSpec,
@@ -98,6 +100,30 @@ fn resolve_path<'s>(
             ))
         }
     }
+}
+
+/// The path of `location` itself, if the form addresses a path below it.
+fn parent_spec<'s>(
+    location: &ExplorerLocation,
+    spec: &'s EngineSpec,
+    params: &FormParams,
+) -> Option<&'s PathSpec> {
+    if !params.has("below") {
+        return None;
+    }
+    spec.best_match(&location.relative_path)
+}
+
+/// The parameters of `path` that `location` does not fill in.
+fn missing_parameters<'p>(
+    location: &ExplorerLocation,
+    spec: &EngineSpec,
+    path: &'p PathSpec,
+    params: &FormParams,
+) -> Vec<&'p str> {
+    let parent = parent_spec(location, spec, params);
+    let filled_count = parent.map_or(0, |parent| parent.parameters().count());
+    path.parameters().skip(filled_count).collect()
 }
 
 /// Why a submitted form is shown again.
@@ -150,6 +176,7 @@ pub(super) async fn show_form(
     let Some(operation) = path.operation(method).or_else(|| path.operations.first()) else {
         return Ok(page::not_found().await.into_response());
     };
+
     let purpose =
         |is_new| FormPurpose::classify(location, path, operation.method, needs_parameters, is_new);
     let mut stored = None;
@@ -167,39 +194,23 @@ pub(super) async fn show_form(
         let editor_url = super::explorer_url(&format!("{}{suffix}", location.path()));
         return Ok(Redirect::to(&with_query(&editor_url, &[("do", "post")])).into_response());
     }
-    // Only what the user has typed comes back: a link could hide a value among the folded fields.
+
+    // Only submitted values are filled in again: a link could hide a value among the collapsed fields.
     let empty = FormParams::default();
     let submitted = if rejection.is_some() { params } else { &empty };
     let is_new =
         stored.as_ref().is_some_and(StoredFormValues::is_absent) || submitted.has(NEW_ENTRY_INPUT);
     let purpose = purpose(is_new);
-    let action = match operation.method {
-        ApiMethod::Delete => "delete",
-        ApiMethod::Get | ApiMethod::List => "get",
-        ApiMethod::Post | ApiMethod::Patch => "post",
+    let parameters = if needs_parameters {
+        missing_parameters(location, spec, path, params)
+    } else {
+        Vec::new()
     };
-    let current_path = spec
-        .best_match(&location.relative_path)
-        .filter(|_| params.has("below"));
-    let filled_count = current_path.map_or(0, |current_path| current_path.parameters().count());
-    let parameters = path
-        .parameters()
-        .skip(filled_count)
-        .filter(|_| needs_parameters);
-    let parameters: Vec<&str> = parameters.collect();
+
     let (primary_fields, advanced_fields) = partition_fields(location, path, operation, purpose);
     let names = NameSuggestions::load(user, &location.mount, &operation.fields).await;
     let is_expanded = rejection.is_some() || primary_fields.len() < 3;
-    let (ancestors, heading) = match needs_parameters {
-        true => (
-            vec![(
-                location.path().trim_end_matches('/').to_owned(),
-                location.url(),
-            )],
-            path.pattern.split("/{").next().unwrap_or_default(),
-        ),
-        false => (location.ancestor_links(), location.last_segment()),
-    };
+
     let baseline_inputs = match &stored {
         Some(stored) => {
             let fields = operation.fields.iter();
@@ -210,31 +221,31 @@ pub(super) async fn show_form(
         }
         None => baseline::render_resubmitted_input(submitted),
     };
+
     let values = stored.map(|stored| stored.values).unwrap_or_default();
     let render_input =
         |field: &FieldSpec| input::render_field(field, values.get(&field.name), submitted, &names);
-    let offered_override = rejection
-        .as_ref()
-        .and_then(|rejection| rejection.override_checkbox);
     let content = html! {
-        div.head { div {
-            (page::breadcrumb(&ancestors, heading))
-            p { (page::inline_code(operation.summary.trim_end_matches('.'))) "." }
-        } }
-        @if let Some(rejection) = &rejection { (page::alert(Severity::Error, &html! { b { "Request failed. " } (rejection.reason) })) }
-        @if let Some(warning) = purpose.warning(location, path) { (page::alert(Severity::Warning, &html! { (warning) })) }
-        @if status == Some(403) { (page::alert(Severity::Warning, &html! { "Your policies do not allow reading the current values. Saving may reset the fields that you leave empty." })) }
+        (render_form_header(location, path, operation, needs_parameters))
+        @if let Some(rejection) = &rejection {
+            (page::alert(Severity::Error, &html! { b { "Request failed. " } (rejection.reason) }))
+        }
+        @if let Some(warning) = purpose.warning(location, path) {
+            (page::alert(Severity::Warning, &html! { (warning) }))
+        }
+        @if status == Some(403) { (render_unreadable_warning()) }
         form.narrow-form method="post" action=(location.url()) {
-            @for name in ["at", "below"] { @if params.has(name) { input type="hidden" name=(name) value=(params.get(name)); } }
+            @for name in ["at", "below"] {
+                @if params.has(name) { input type="hidden" name=(name) value=(params.get(name)); }
+            }
             @if is_new { input type="hidden" name=(NEW_ENTRY_INPUT); }
             (baseline_inputs)
             @if let Some(rejection) = &rejection { (rejection.details) }
-            @for checkbox @ (name, text) in [OVERWRITE, UNKNOWN_POLICIES, CLEAR_SECRETS] {
-                @if offered_override == Some(checkbox) || submitted.has(name) {
-                    div.field { label.tick { input type="checkbox" name=(name) checked[submitted.has(name)]; span { (text) } } }
-                }
+            (render_override_checkboxes(rejection.as_ref(), submitted))
+            @for name in parameters {
+                @let declared = operation.parameters.iter().find(|field| field.name == name);
+                (input::render_parameter(name, declared, params))
             }
-            @for name in parameters { (input::render_parameter(name, operation.parameters.iter().find(|field| field.name == name), params)) }
             @for field in primary_fields { (render_input(field)) }
             @if !advanced_fields.is_empty() {
                 details.field open[is_expanded] {
@@ -242,16 +253,96 @@ pub(super) async fn show_form(
                     @for field in advanced_fields { (render_input(field)) }
                 }
             }
-            div.actions.after {
-                button class=(if purpose == FormPurpose::Delete { "button danger" } else { "button main" }) name="do" value=(action) { (purpose.button_label(path)) }
-                a.button href=(if needs_parameters { location.url() } else { super::explorer_url(&read_path(path, &location.path())) }) { "Cancel" }
-            }
+            (render_form_buttons(location, path, operation, purpose, needs_parameters))
         }
     };
     location.render_page(user, &content)
 }
 
-/// The fields that are shown at once, and those that are folded away.
+fn render_unreadable_warning() -> Markup {
+    let text = html! {
+        "Your policies do not allow reading the current values. Saving may reset the fields that \
+         you leave empty."
+    };
+    page::alert(Severity::Warning, &text)
+}
+
+/// The breadcrumb and the operation's summary.
+fn render_form_header(
+    location: &ExplorerLocation,
+    path: &PathSpec,
+    operation: &OperationSpec,
+    needs_parameters: bool,
+) -> Markup {
+    let (ancestors, heading) = match needs_parameters {
+        true => (
+            vec![(
+                location.path().trim_end_matches('/').to_owned(),
+                location.url(),
+            )],
+            path.pattern.split("/{").next().unwrap_or_default(),
+        ),
+        false => (location.ancestor_links(), location.last_segment()),
+    };
+    html! {
+        div.head {
+            div {
+                (page::breadcrumb(&ancestors, heading))
+                p { (page::inline_code(operation.summary.trim_end_matches('.'))) "." }
+            }
+        }
+    }
+}
+
+/// The checkbox that overrides the failed check, and those that the user has already checked.
+fn render_override_checkboxes(rejection: Option<&FormRejection>, submitted: &FormParams) -> Markup {
+    let offered_override = rejection.and_then(|rejection| rejection.override_checkbox);
+    html! {
+        @for checkbox @ (name, text) in [OVERWRITE, UNKNOWN_POLICIES, CLEAR_SECRETS] {
+            @if offered_override == Some(checkbox) || submitted.has(name) {
+                div.field {
+                    label.tick {
+                        input type="checkbox" name=(name) checked[submitted.has(name)];
+                        span { (text) }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn render_form_buttons(
+    location: &ExplorerLocation,
+    path: &PathSpec,
+    operation: &OperationSpec,
+    purpose: FormPurpose,
+    needs_parameters: bool,
+) -> Markup {
+    let action = match operation.method {
+        ApiMethod::Delete => "delete",
+        ApiMethod::Get | ApiMethod::List => "get",
+        ApiMethod::Post | ApiMethod::Patch => "post",
+    };
+    let class = if purpose == FormPurpose::Delete {
+        "button danger"
+    } else {
+        "button main"
+    };
+    let cancel_url = if needs_parameters {
+        location.url()
+    } else {
+        super::explorer_url(&read_path(path, &location.path()))
+    };
+
+    html! {
+        div.actions.after {
+            button class=(class) name="do" value=(action) { (purpose.button_label(path)) }
+            a.button href=(cancel_url) { "Cancel" }
+        }
+    }
+}
+
+/// The fields that are visible at first, and those that are collapsed.
 fn partition_fields<'o>(
     location: &ExplorerLocation,
     path: &PathSpec,
@@ -291,9 +382,7 @@ fn target_path(
     params: &FormParams,
 ) -> String {
     let value = |name: &str| params.get(&format!("{PARAMETER_PREFIX}{name}"));
-    let current_path = spec
-        .best_match(&location.relative_path)
-        .filter(|_| params.has("below"));
+    let current_path = parent_spec(location, spec, params);
     match (needs_parameters, current_path) {
         (false, _) => location.path(),
         (true, None) => format!("{}{}", location.mount, path.fill_parameters(value)),
@@ -336,6 +425,7 @@ pub(super) async fn submit_form(
     let Some(operation) = operation else {
         return Ok(page::not_found().await.into_response());
     };
+
     let purpose = FormPurpose::classify(
         location,
         path,
@@ -352,6 +442,7 @@ pub(super) async fn submit_form(
         // With a slash at its end, the path could be read as a folder and written as the entry.
         target.truncate(target.trim_end_matches('/').len());
     }
+
     let submission = ExplorerSubmission {
         user,
         location,
@@ -388,6 +479,7 @@ impl ExplorerSubmission<'_> {
                 Vec::new(),
             ));
         }
+
         let body = match method {
             ApiMethod::Post => Some(self.checked_body(&fields, stored.as_ref()).await?),
             ApiMethod::Get | ApiMethod::List | ApiMethod::Patch | ApiMethod::Delete => None,
@@ -398,6 +490,7 @@ impl ExplorerSubmission<'_> {
         if !response.is_ok() {
             return Err(FormRejection::new(&response.error_message()));
         }
+
         let (Some(before), Some(after)) = (stored, self.read_stored().await) else {
             return Ok((response, Vec::new()));
         };
@@ -428,7 +521,8 @@ impl ExplorerSubmission<'_> {
 
     /// The fields that the user has changed. Fails if writing them could undo another write.
     fn edited_fields(&self, stored: &StoredFormValues) -> Result<Vec<&FieldSpec>, FormRejection> {
-        let (response, params) = (&stored.response, self.params);
+        let response = &stored.response;
+        let params = self.params;
         if stored.is_absent() {
             return Err(FormRejection::new(baseline::DELETED_MESSAGE));
         }
@@ -442,13 +536,16 @@ impl ExplorerSubmission<'_> {
         }
         if params.has(NEW_ENTRY_INPUT) {
             return Err(FormRejection::new(
-                "This entry already exists: it was created after the form was opened. Open the form again to edit it.",
+                "This entry already exists: it was created after the form was opened. Open the \
+                 form again to edit it.",
             ));
         }
+
         let baseline = Baseline::from_form(self.user, params);
         let (primary_fields, advanced_fields) =
             partition_fields(self.location, self.path, self.operation, self.purpose);
-        let (mut edited, mut edits) = (Vec::new(), Vec::new());
+        let mut edited = Vec::new();
+        let mut edits = Vec::new();
         for field in primary_fields.into_iter().chain(advanced_fields) {
             let edit = FieldEdit {
                 name: field.name.clone(),
@@ -462,20 +559,23 @@ impl ExplorerSubmission<'_> {
                 edits.push(edit);
             }
         }
+
         baseline.check_conflicts(self.user, &edits)?;
         Ok(edited)
     }
 
-    /// The request that writes `edited`.
+    /// Builds the request body that writes `edited`, and runs the checks that the user has not overridden.
     async fn checked_body(
         &self,
         edited: &[&FieldSpec],
         stored: Option<&StoredFormValues>,
     ) -> Result<Value, FormRejection> {
-        let (fields, params) = (&self.operation.fields, self.params);
+        let fields = &self.operation.fields;
+        let params = self.params;
         let mut body =
             input::build_body(edited, params).map_err(|reason| FormRejection::new(&reason))?;
-        if let Some(stored) = stored.filter(|_| !stored::is_partial_write(self.location, self.path))
+        if let Some(stored) = stored
+            && !stored::is_partial_write(self.location, self.path)
         {
             let is_untouched = |field: &&FieldSpec| {
                 edited
@@ -488,6 +588,7 @@ impl ExplorerSubmission<'_> {
                     .filter_map(|field| Some((field.name.clone(), stored.value_to_resend(field)?))),
             );
         }
+
         let empty = Map::new();
         let before = stored.map_or(&empty, |stored| &stored.values);
         // An endpoint that reports `token_reviewer_jwt_set` instead of the value also drops the value if a write omits it.
@@ -495,16 +596,23 @@ impl ExplorerSubmission<'_> {
         let lost_secret = fields
             .iter()
             .find(|field| is_set(&field.name) && !body.contains_key(&field.name));
-        if let Some(field) = lost_secret.filter(|_| !params.has(CLEAR_SECRETS.0)) {
+        if let Some(field) = lost_secret
+            && !params.has(CLEAR_SECRETS.0)
+        {
             return Err(FormRejection::with_override(
-                html! { "Saving would remove the stored value of “" (field_label(&field.name)) "”, which cannot be read back. Enter it again, or confirm below." },
+                html! {
+                    "Saving would remove the stored value of “" (field_label(&field.name))
+                    "”, which cannot be read back. Enter it again, or confirm below."
+                },
                 Some(CLEAR_SECRETS),
             ));
         }
+
         let body = Value::Object(body);
         if self.purpose == FormPurpose::Create {
             self.check_name_is_free(&body).await?;
         }
+
         if params.has(UNKNOWN_POLICIES.0) {
             return Ok(body);
         }
@@ -514,7 +622,10 @@ impl ExplorerSubmission<'_> {
             return Ok(body);
         }
         Err(FormRejection::with_override(
-            html! { "These policies do not exist: " code { (unknown.join(", ")) } ". Correct the names, or confirm them below." },
+            html! {
+                "These policies do not exist: " code { (unknown.join(", ")) }
+                ". Correct the names, or confirm them below."
+            },
             Some(UNKNOWN_POLICIES),
         ))
     }
@@ -529,13 +640,19 @@ impl ExplorerSubmission<'_> {
             Existence::Absent => Ok(()),
             Existence::Unknown if self.params.has(OVERWRITE.0) => Ok(()),
             Existence::Unknown => Err(FormRejection::with_override(
-                html! { "Your policies do not allow checking whether this name is in use. To write it anyway, confirm below." },
+                html! {
+                    "Your policies do not allow checking whether this name is in use. To write it \
+                     anyway, confirm below."
+                },
                 Some(OVERWRITE),
             )),
             Existence::Present => Err(FormRejection::with_override(
                 html! {
                     "An entry with this name already exists. Choose another name"
-                    @if self.path.creates_named_entry() { ", or " a href=(super::explorer_url(&self.target)) { "open the existing entry" } }
+                    @if self.path.creates_named_entry() {
+                        ", or "
+                        a href=(super::explorer_url(&self.target)) { "open the existing entry" }
+                    }
                     "."
                 },
                 None,
@@ -554,11 +671,12 @@ impl ExplorerSubmission<'_> {
         } = self;
         let is_readable = path.operation(ApiMethod::Get).is_some() || path.edits_parent();
         let has_secrets = response::has_secrets(response, target);
-        // A response that only repeats the settings is better seen on their own page.
+        // A response that only repeats the settings is replaced by a redirect to their page.
         let is_echo = matches!(self.purpose, FormPurpose::Create | FormPurpose::Edit)
             && is_readable
             && !has_secrets
             && json_strings(json_field(&response.body, "warnings")).is_empty();
+
         let result_path = match self.purpose {
             FormPurpose::Delete => parent_folder(target).to_owned(),
             FormPurpose::Create | FormPurpose::Edit if is_readable => read_path(path, target),
@@ -568,6 +686,7 @@ impl ExplorerSubmission<'_> {
             | FormPurpose::Read
             | FormPurpose::Execute => location.mount.clone(),
         };
+
         if unchanged.is_empty() && (response.body.is_null() || is_echo) {
             let dedicated_page = DEDICATED_PAGES
                 .iter()
@@ -577,17 +696,32 @@ impl ExplorerSubmission<'_> {
                 dedicated_page.map_or_else(success_url, |(_, page)| (*page).to_owned());
             return Ok(Redirect::to(&redirect_url).into_response());
         }
+
         let back_url = match self.purpose == FormPurpose::Edit {
             true => super::explorer_url(&result_path),
             false => location.url(),
         };
         let content = html! {
-            div.head { div {
-                (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
-                @if unchanged.is_empty() { p { "The request succeeded." @if has_secrets { " Copy the secret values that you need: they may not be shown again." } } }
-            } }
+            div.head {
+                div {
+                    (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
+                    @if unchanged.is_empty() {
+                        p {
+                            "The request succeeded."
+                            @if has_secrets {
+                                " Copy the secret values that you need: they may not be shown \
+                                 again."
+                            }
+                        }
+                    }
+                }
+            }
             @if !unchanged.is_empty() {
-                (page::alert(Severity::Warning, &html! { b { "Some changes had no effect. " } "The server accepted the request, but these fields kept their previous values: " (unchanged.join(", ")) "." }))
+                (page::alert(Severity::Warning, &html! {
+                    b { "Some changes had no effect. " }
+                    "The server accepted the request, but these fields kept their previous values: "
+                    (unchanged.join(", ")) "."
+                }))
             }
             (response::render_response_for_path(user, response, target))
             p.after { a href=(back_url) { "Back" } }
@@ -596,7 +730,7 @@ impl ExplorerSubmission<'_> {
     }
 }
 
-/// The folder that a path is in.
+/// The folder that contains `path`, with its trailing slash.
 fn parent_folder(path: &str) -> &str {
     path.trim_end_matches('/')
         .rfind('/')

@@ -1,4 +1,4 @@
-//! The inputs of a generated form, and the request body that they make. An empty input is not sent.
+//! The inputs of a generated form, and the request body built from them. An empty input is not sent.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ const FIELD_PREFIX: &str = "field.";
 const CHECKBOX_PREFIX: &str = "pick.";
 /// Names the fields that had a value when the form was rendered.
 pub(super) const HAD_VALUE_INPUT: &str = "had";
-/// Most names that a picker offers. Others can be typed.
+/// The maximum number of names that a picker offers. Others can be typed.
 const MAX_SUGGESTIONS: usize = 200;
 const SUGGESTED_DURATIONS: [&str; 7] = ["30s", "5m", "1h", "24h", "168h", "720h", "8760h"];
 
@@ -96,10 +96,8 @@ pub(super) fn field_label(name: &str) -> String {
 
 /// What the submitted form holds for a field, including its checked boxes.
 pub(super) fn submitted_text(field: &FieldSpec, params: &FormParams) -> String {
-    let (checkbox_name, name) = (
-        format!("{CHECKBOX_PREFIX}{}", field.name),
-        format!("{FIELD_PREFIX}{}", field.name),
-    );
+    let checkbox_name = format!("{CHECKBOX_PREFIX}{}", field.name);
+    let name = format!("{FIELD_PREFIX}{}", field.name);
     let lines: Vec<&str> = params
         .get_all(&checkbox_name)
         .chain(params.get_all(&name))
@@ -113,18 +111,26 @@ pub(super) fn render_parameter(
     declared: Option<&FieldSpec>,
     params: &FormParams,
 ) -> Markup {
-    let (id, key) = (format!("p-{name}"), format!("{PARAMETER_PREFIX}{name}"));
-    let (text, hint) = (params.get(&key), format!("{id}-hint"));
+    let id = format!("p-{name}");
+    let key = format!("{PARAMETER_PREFIX}{name}");
+    let text = params.get(&key);
+    let hint = format!("{id}-hint");
     let choices = declared.map_or(&[][..], |field| field.choices.as_slice());
     html! {
         div.field {
             label for=(id) { (field_label(name)) }
             @if choices.is_empty() {
-                input.path id=(id) name=(key) required value=(text) autocapitalize="none" spellcheck="false" aria-describedby=(hint);
+                input.path id=(id) name=(key) required value=(text) autocapitalize="none"
+                    spellcheck="false" aria-describedby=(hint);
             } @else {
-                select id=(id) name=(key) required aria-describedby=(hint) { option value="" { "Select…" } (render_options(choices, text)) }
+                select id=(id) name=(key) required aria-describedby=(hint) {
+                    option value="" { "Select…" }
+                    (render_options(choices, text))
+                }
             }
-            p.hint id=(hint) { (page::inline_code(declared.map_or("", |field| &field.description))) }
+            p.hint id=(hint) {
+                (page::inline_code(declared.map_or("", |field| &field.description)))
+            }
         }
     }
 }
@@ -134,26 +140,28 @@ fn render_options(choices: &[String], current: &str) -> Markup {
     let is_undeclared = !current.is_empty() && !choices.iter().any(|choice| choice == current);
     let all = choices.iter().map(String::as_str);
     html! {
-        @for choice in all.chain(is_undeclared.then_some(current)) { option value=(choice) selected[choice == current] { (choice) } }
+        @for choice in all.chain(is_undeclared.then_some(current)) {
+            option value=(choice) selected[choice == current] { (choice) }
+        }
     }
 }
 
-/// The input of a body field. It shows the `stored` value, or else what was `given`.
+/// The input of a body field. It shows the `stored` value, or else the submitted one.
 pub(super) fn render_field(
     field: &FieldSpec,
     stored: Option<&Value>,
     params: &FormParams,
     names: &NameSuggestions,
 ) -> Markup {
-    let (id, name) = (
-        format!("f-{}", field.name),
-        format!("{FIELD_PREFIX}{}", field.name),
-    );
-    let (hint, datalist_id) = (format!("{id}-hint"), format!("{id}-list"));
+    let id = format!("f-{}", field.name);
+    let name = format!("{FIELD_PREFIX}{}", field.name);
+    let hint = format!("{id}-hint");
+    let datalist_id = format!("{id}-list");
     let text = stored.map_or_else(
         || submitted_text(field, params),
         |value| field.kind.format_value(value),
     );
+
     // A field that had a value can be cleared. An empty list counts as one if omitting it would select a default.
     let overrides_default = stored.is_some_and(Value::is_array) && !field.default.is_empty();
     let had_value = overrides_default
@@ -161,7 +169,95 @@ pub(super) fn render_field(
         || params
             .get_all(HAD_VALUE_INPUT)
             .any(|had_value| had_value == field.name);
-    let suggestions = match field.kind {
+
+    let suggestions = suggested_values(field, names);
+
+    let default = Some(field.default.as_str()).filter(|default| !default.is_empty() && !had_value);
+    let unset_label = unset_label(default);
+
+    let kind = if field.name == "connection_url" && has_password(&text) {
+        ExplorerFieldKind::Secret
+    } else if field.kind == ExplorerFieldKind::Text && text.contains(['\r', '\n']) {
+        // An input would drop the line breaks.
+        ExplorerFieldKind::Multiline
+    } else {
+        field.kind
+    };
+    let format_hint = format_hint(kind, &suggestions);
+
+    html! {
+        div.field {
+            @if had_value { input type="hidden" name=(HAD_VALUE_INPUT) value=(field.name); }
+            @if kind == ExplorerFieldKind::List && !suggestions.is_empty() {
+                (render_checkbox_list(field, &suggestions, &text))
+            } @else {
+                label for=(id) { (field_label(&field.name)) }
+                @match kind {
+                    ExplorerFieldKind::Boolean => {
+                        select id=(id) name=(name) aria-describedby=(hint) {
+                            @if !had_value { option value="" { (unset_label) } }
+                            @for (value, label) in [("true", "Yes"), ("false", "No")] {
+                                option value=(value) selected[value == text] { (label) }
+                            }
+                        }
+                    }
+                    _ if !field.choices.is_empty() => {
+                        select id=(id) name=(name) aria-describedby=(hint) {
+                            option value="" { (unset_label) }
+                            (render_options(&field.choices, &text))
+                        }
+                    }
+                    ExplorerFieldKind::Multiline
+                    | ExplorerFieldKind::MultilineList
+                    | ExplorerFieldKind::List
+                    | ExplorerFieldKind::Json => {
+                        textarea id=(id) name=(name) rows="3" spellcheck="false"
+                            aria-describedby=(hint)
+                        {
+                            "\n" (text)
+                        }
+                    }
+                    ExplorerFieldKind::Secret => {
+                        textarea.covered id=(id) name=(name) rows="1" autocomplete="off"
+                            spellcheck="false" placeholder=" " aria-describedby=(hint)
+                        {
+                            "\n" (text)
+                        }
+                    }
+                    ExplorerFieldKind::Text
+                    | ExplorerFieldKind::Number
+                    | ExplorerFieldKind::Duration => {
+                        input.path.duration[kind == ExplorerFieldKind::Duration] id=(id) name=(name)
+                            value=(text) placeholder=[default.map(|_| &unset_label)]
+                            list=[(!suggestions.is_empty()).then_some(&datalist_id)]
+                            autocapitalize="none" autocomplete="off" spellcheck="false"
+                            aria-describedby=(hint);
+                        @if !suggestions.is_empty() {
+                            datalist id=(datalist_id) {
+                                @for value in &suggestions { option value=(value) {} }
+                            }
+                        }
+                    }
+                }
+            }
+            p.hint id=(hint) { (page::inline_code(&field.description)) (format_hint) }
+        }
+    }
+}
+
+/// The label of an input that is left empty.
+fn unset_label(default: Option<&str>) -> String {
+    match default {
+        Some("true") => "Default (yes)".to_owned(),
+        Some("false") => "Default (no)".to_owned(),
+        Some(default) => format!("Default ({default})"),
+        None => "Not set".to_owned(),
+    }
+}
+
+/// The values that the input of `field` offers.
+fn suggested_values<'a>(field: &'a FieldSpec, names: &'a NameSuggestions) -> Vec<&'a str> {
+    match field.kind {
         ExplorerFieldKind::Duration => SUGGESTED_DURATIONS.to_vec(),
         ExplorerFieldKind::List if !field.choices.is_empty() => {
             field.choices.iter().map(String::as_str).collect()
@@ -173,23 +269,12 @@ pub(super) fn render_field(
         | ExplorerFieldKind::Boolean
         | ExplorerFieldKind::MultilineList
         | ExplorerFieldKind::Json => Vec::new(),
-    };
-    let default = Some(field.default.as_str()).filter(|default| !default.is_empty() && !had_value);
-    let unset_label = match default {
-        Some("true") => "Default (yes)".to_owned(),
-        Some("false") => "Default (no)".to_owned(),
-        Some(default) => format!("Default ({default})"),
-        None => "Not set".to_owned(),
-    };
-    let kind = if field.name == "connection_url" && has_password(&text) {
-        ExplorerFieldKind::Secret
-    } else if field.kind == ExplorerFieldKind::Text && text.contains(['\r', '\n']) {
-        // An input would drop the line breaks.
-        ExplorerFieldKind::Multiline
-    } else {
-        field.kind
-    };
-    let format_hint = match kind {
+    }
+}
+
+/// The sentence after a field's description that says how to enter its value.
+fn format_hint(kind: ExplorerFieldKind, suggestions: &[&str]) -> &'static str {
+    match kind {
         ExplorerFieldKind::List if suggestions.is_empty() => " One per line.",
         ExplorerFieldKind::MultilineList => {
             " Separate entries with a line that contains only “---”."
@@ -202,36 +287,10 @@ pub(super) fn render_field(
         | ExplorerFieldKind::Number
         | ExplorerFieldKind::Boolean
         | ExplorerFieldKind::List => "",
-    };
-    html! {
-        div.field {
-            @if had_value { input type="hidden" name=(HAD_VALUE_INPUT) value=(field.name); }
-            @if kind == ExplorerFieldKind::List && !suggestions.is_empty() { (render_checkbox_list(field, &suggestions, &text)) } @else {
-                label for=(id) { (field_label(&field.name)) }
-                @match kind {
-                    ExplorerFieldKind::Boolean => select id=(id) name=(name) aria-describedby=(hint) {
-                        @if !had_value { option value="" { (unset_label) } }
-                        @for (value, label) in [("true", "Yes"), ("false", "No")] { option value=(value) selected[value == text] { (label) } }
-                    },
-                    _ if !field.choices.is_empty() => select id=(id) name=(name) aria-describedby=(hint) {
-                        option value="" { (unset_label) }
-                        (render_options(&field.choices, &text))
-                    },
-                    ExplorerFieldKind::Multiline | ExplorerFieldKind::MultilineList | ExplorerFieldKind::List | ExplorerFieldKind::Json => textarea id=(id) name=(name) rows="3" spellcheck="false" aria-describedby=(hint) { "\n" (text) },
-                    ExplorerFieldKind::Secret => textarea.covered id=(id) name=(name) rows="1" autocomplete="off" spellcheck="false" placeholder=" " aria-describedby=(hint) { "\n" (text) },
-                    ExplorerFieldKind::Text | ExplorerFieldKind::Number | ExplorerFieldKind::Duration => {
-                        input.path.duration[kind == ExplorerFieldKind::Duration] id=(id) name=(name) value=(text) placeholder=[default.map(|_| &unset_label)] list=[(!suggestions.is_empty()).then_some(&datalist_id)]
-                            autocapitalize="none" autocomplete="off" spellcheck="false" aria-describedby=(hint);
-                        @if !suggestions.is_empty() { datalist id=(datalist_id) { @for value in &suggestions { option value=(value) {} } } }
-                    }
-                }
-            }
-            p.hint id=(hint) { (page::inline_code(&field.description)) (format_hint) }
-        }
     }
 }
 
-/// A checkbox for each `offered` item of a list, and a text area for other items.
+/// A checkbox for each of the `suggestions` of a list, and a text area for other items.
 fn render_checkbox_list(field: &FieldSpec, suggestions: &[&str], text: &str) -> Markup {
     let id = format!("f-{}", field.name);
     let items = text.lines().map(str::trim).filter(|item| !item.is_empty());
@@ -242,18 +301,26 @@ fn render_checkbox_list(field: &FieldSpec, suggestions: &[&str], text: &str) -> 
             legend.label { (field_label(&field.name)) }
             div.picks {
                 @for item in suggestions {
-                    label.tick { input type="checkbox" name={ (CHECKBOX_PREFIX) (field.name) } value=(item) checked[checked_items.contains(item)]; span.path { (item) } }
+                    label.tick {
+                        input type="checkbox" name={ (CHECKBOX_PREFIX) (field.name) } value=(item)
+                            checked[checked_items.contains(item)];
+                        span.path { (item) }
+                    }
                 }
             }
             @if field.choices.is_empty() || !others.is_empty() {
                 label.small.soft for=(id) { "Others, one per line" }
-                textarea id=(id) name={ (FIELD_PREFIX) (field.name) } rows=(others.len().max(1)) spellcheck="false" { "\n" (others.join("\n")) }
+                textarea id=(id) name={ (FIELD_PREFIX) (field.name) } rows=(others.len().max(1))
+                    spellcheck="false"
+                {
+                    "\n" (others.join("\n"))
+                }
             }
         }
     }
 }
 
-/// Those of `fields` that have a value or were cleared.
+/// A request body with those of `fields` that have a value or were cleared.
 pub(super) fn build_body(
     fields: &[&FieldSpec],
     params: &FormParams,
@@ -295,7 +362,8 @@ mod tests {
             choices: Vec::new(),
             default: "DigitalSignature".to_owned(),
         };
-        let (params, names) = (FormParams::default(), NameSuggestions(BTreeMap::new()));
+        let params = FormParams::default();
+        let names = NameSuggestions(BTreeMap::new());
         for (stored, is_sent) in [(Some(json!([])), true), (None, false)] {
             let markup = render_field(&usage, stored.as_ref(), &params, &names).into_string();
             assert_eq!(markup.contains("name=\"had\""), is_sent);

@@ -1,7 +1,7 @@
 //! The API explorer: a page for every endpoint, generated from each engine's OpenAPI document. `/ui/at/transit/keys/app` is the API's
 //! `transit/keys/app`.
 //!
-//! Invariant: a link reads only names and settings. What makes or gives out a secret takes a form, though the API calls it a read.
+//! Invariant: a link reads only names and settings. A request that generates or returns a secret takes a form, even if the API treats it as a read.
 
 pub(crate) mod form;
 mod input;
@@ -10,14 +10,14 @@ mod response;
 mod spec;
 mod stored;
 
-use axum::{extract::Path as At, response::Redirect};
+use axum::{extract::Path, response::Redirect};
 use maud::{Markup, html};
 use serde_json::Value;
 
 pub(crate) use self::response::render_response;
 use self::{
     purpose::FormPurpose,
-    spec::{EngineSpec, PathSpec},
+    spec::{EngineSpec, OperationSpec, PathSpec},
 };
 use super::access_tabs;
 use crate::{
@@ -34,10 +34,11 @@ use crate::{
     },
 };
 
-/// Most names that a listing shows.
+/// The maximum number of names that a listing shows.
 const MAX_ROWS: usize = 1_000;
-/// Most columns of a listing besides the name, and those that come first.
+/// The maximum number of columns of a listing besides the name.
 const MAX_COLUMNS: usize = 4;
+/// The fields of `key_info` that come first in a listing, in this order.
 const FIRST_COLUMNS: [&str; 6] = [
     "name",
     "issuer_name",
@@ -48,18 +49,18 @@ const FIRST_COLUMNS: [&str; 6] = [
 ];
 const TITLE: &str = "API explorer";
 
-/// What an address is about.
+/// The mount and path that an explorer URL addresses.
 pub(crate) struct ExplorerLocation {
-    /// With a slash at its end; an auth method's with `auth/`.
+    /// Ends with a slash. An auth method's begins with `auth/`.
     mount: String,
     mount_type: String,
-    /// Below the mount.
+    /// The path below the mount.
     relative_path: String,
 }
 
 impl ExplorerLocation {
     fn resolve(user: &ConsoleUser, path: &str) -> Result<Self, EarlyResponse> {
-        // These have pages of their own, which cover values and stream files.
+        // KV mounts and snapshots have their own pages, which mask values and stream files.
         let is_kv = |kv_mount: &&VisibleMount| {
             is_kv_mount(kv_mount) && format!("{path}/").starts_with(&kv_mount.path)
         };
@@ -74,6 +75,7 @@ impl ExplorerLocation {
         if path == "sys/storage/raft/snapshot" {
             return Err(EarlyResponse::new(Redirect::to("/ui/cluster/snapshots")));
         }
+
         let engines = user
             .secrets_engines
             .iter()
@@ -82,12 +84,13 @@ impl ExplorerLocation {
             .auth_methods
             .iter()
             .map(|mount| (format!("auth/{}", mount.path), &mount.mount_type));
-        // The system is there for everybody, even for who sees no mount.
+        // `sys/` is available to every user, even one who can see no mount.
         let system = ("sys/".to_owned(), "system".to_owned());
         let mut mounts = engines
             .chain(methods)
             .map(|(path, mount_type)| (path, mount_type.clone()))
             .chain([system]);
+
         let with_slash = format!("{path}/");
         let matching_mount =
             mounts.find(|(mount, _)| path.starts_with(mount) || with_slash == *mount);
@@ -99,6 +102,7 @@ impl ExplorerLocation {
                 page::message_page("Not found", text),
             )));
         };
+
         let relative_path = path
             .strip_prefix(mount.as_str())
             .unwrap_or_default()
@@ -146,7 +150,7 @@ impl ExplorerLocation {
         )
     }
 
-    /// The mount and the folders above, with their addresses.
+    /// The name and URL of the mount and of each folder above this path.
     fn ancestor_links(&self) -> Vec<(String, String)> {
         if self.relative_path.is_empty() {
             return Vec::new();
@@ -177,12 +181,12 @@ impl ExplorerLocation {
     }
 }
 
-/// The page of a path of the API.
+/// The URL of the explorer page for an API path.
 pub(crate) fn explorer_url(path: &str) -> String {
     format!("/ui/at/{}", percent_encode_path(path))
 }
 
-/// Links for who may change or disable a mount; an auth method's begins with `auth/`.
+/// Links to tune or disable a mount, if the user may. An auth method's `mount` begins with `auth/`.
 pub(crate) fn render_mount_actions(user: &ConsoleUser, mount: &str) -> Markup {
     let (api_prefix, name) = match mount.strip_prefix("auth/") {
         Some(name) => ("sys/auth/", name),
@@ -190,10 +194,14 @@ pub(crate) fn render_mount_actions(user: &ConsoleUser, mount: &str) -> Markup {
     };
     let url = explorer_url(&format!("{api_prefix}{}", name.trim_end_matches('/')));
     html! {
-        @if user.capabilities.allows_write(api_prefix) && !matches!(mount, "sys/" | "identity/" | "auth/token/") {
+        @if user.capabilities.allows_write(api_prefix)
+            && !matches!(mount, "sys/" | "identity/" | "auth/token/")
+        {
             div.actions.after {
                 a.button href={ (url) "/tune?do=post" } { "Settings" }
-                @if user.capabilities.allows("delete", api_prefix) { a.button.danger href={ (url) "?do=delete" } { "Disable" } }
+                @if user.capabilities.allows("delete", api_prefix) {
+                    a.button.danger href={ (url) "?do=delete" } { "Disable" }
+                }
             }
         }
     }
@@ -209,22 +217,42 @@ pub(crate) async fn list_mounts(user: ConsoleUser) -> PageResult {
     let methods = user.auth_methods.iter();
     let methods = methods.map(|mount| (format!("auth/{}", mount.path), mount));
     let content = html! {
-        div.head { div { h1 { (TITLE) } p.soft { "A form for every endpoint of each secrets engine and auth method. Requests use your token." } } }
+        div.head {
+            div {
+                h1 { (TITLE) }
+                p.soft {
+                    "A form for every endpoint of each secrets engine and auth method. Requests \
+                     use your token."
+                }
+            }
+        }
         table {
             caption.unseen { "Mounts" }
-            thead { tr { th scope="col" { "Path" } th scope="col" { "Type" } th.wide scope="col" { "Description" } } }
-            tbody { @for (path, mount) in engines.chain(methods) {
-                tr { td.path { a href=(explorer_url(&path)) { (path) } } td { (mount.mount_type) } td.wide { (mount.description) } }
-            } }
+            thead {
+                tr {
+                    th scope="col" { "Path" }
+                    th scope="col" { "Type" }
+                    th.wide scope="col" { "Description" }
+                }
+            }
+            tbody {
+                @for (path, mount) in engines.chain(methods) {
+                    tr {
+                        td.path { a href=(explorer_url(&path)) { (path) } }
+                        td { (mount.mount_type) }
+                        td.wide { (mount.description) }
+                    }
+                }
+            }
         }
     };
     user.render_page(TITLE, NavigationArea::Secrets, &content)
 }
 
-/// What is there, and what can be done with it.
+/// Shows the form, overview, listing or entry at a path.
 pub(crate) async fn show_endpoint(
     user: ConsoleUser,
-    At(path): At<String>,
+    Path(path): Path<String>,
     QueryParams(query): QueryParams,
 ) -> PageResult {
     let location = ExplorerLocation::resolve(&user, &path)?;
@@ -236,7 +264,7 @@ pub(crate) async fn show_endpoint(
         return show_overview(&user, &location, &spec).await;
     }
     let Some(path) = spec.best_match(&location.relative_path) else {
-        // A folder that nothing lists: what is below it.
+        // A folder without a list endpoint: show the endpoints below it.
         return show_overview(&user, &location, &spec).await;
     };
     if path.is_list() {
@@ -245,10 +273,10 @@ pub(crate) async fn show_endpoint(
     show_entry(&user, &location, &spec, path).await
 }
 
-/// A form of one of these pages.
+/// Handles a generated form.
 pub(crate) async fn submit_endpoint(
     user: ConsoleUser,
-    At(path): At<String>,
+    Path(path): Path<String>,
     FormBody(params): FormBody,
 ) -> PageResult {
     let location = ExplorerLocation::resolve(&user, &path)?;
@@ -256,7 +284,7 @@ pub(crate) async fn submit_endpoint(
     form::submit_form(&user, &location, &spec, &params).await
 }
 
-/// Those of `paths` that the user may use, and those where that depends on a name yet to be given. `whole`: where one is.
+/// Keeps the `paths` that the user may use, and those for which that depends on a parameter. `full_path` returns the API path of one.
 async fn filter_permitted<'s>(
     user: &ConsoleUser,
     mut paths: Vec<&'s PathSpec>,
@@ -277,7 +305,7 @@ async fn filter_permitted<'s>(
     paths
 }
 
-/// All that an engine can do for this user.
+/// Shows the endpoints below `location` that the user may use.
 async fn show_overview(
     user: &ConsoleUser,
     location: &ExplorerLocation,
@@ -296,9 +324,10 @@ async fn show_overview(
         permitted_paths
             .iter()
             .copied()
-            // A protocol for programs.
+            // ACME is a protocol for programs; only its external account bindings are managed here.
             .filter(|path| !path.pattern.starts_with("acme/") || path.pattern.ends_with("eab"))
     };
+
     let has_no_parameters = |path: &&PathSpec| path.parameters().next().is_none();
     let lists: Vec<_> = paths()
         .filter(has_no_parameters)
@@ -308,66 +337,76 @@ async fn show_overview(
         .filter(has_no_parameters)
         .filter(|path| path.operation(ApiMethod::Get).is_some())
         .collect();
-    // What needs a name is reached through the list of names, if there is one.
+    // An endpoint that needs a name is reached through the list of names, if there is one.
     let is_listed = |path: &PathSpec| {
         lists
             .iter()
             .any(|list| path.pattern.starts_with(&list.pattern))
     };
-    let operations = paths().filter(|path| !path.is_list() && !is_listed(path));
-    let operations = operations
-        .filter(|path| !has_no_parameters(path) || path.operation(ApiMethod::Get).is_none());
-    let operations = operations.filter_map(|path| {
-        Some((
-            path,
-            path.operation(ApiMethod::Post)
-                .or(path.operation(ApiMethod::Get))?,
-        ))
-    });
-    let operations: Vec<_> = operations.collect();
+    let operations: Vec<_> = paths()
+        .filter(|path| !path.is_list() && !is_listed(path))
+        .filter(|path| !has_no_parameters(path) || path.operation(ApiMethod::Get).is_none())
+        .filter_map(|path| {
+            let post = path.operation(ApiMethod::Post);
+            Some((path, post.or(path.operation(ApiMethod::Get))?))
+        })
+        .collect();
+
     let render_links = |title: &str, paths: &[&PathSpec], method: ApiMethod| {
-        html! {
-            @if !paths.is_empty() {
-                section {
-                    h2 { (title) }
-                    table {
-                        caption.unseen { (title) }
-                        thead { tr { th scope="col" { "Path" } th scope="col" { "Description" } } }
-                        tbody {
-                            @for path in paths {
-                                tr {
-                                    td.path { a href=(explorer_url(&format!("{}{}", location.mount, path.pattern))) { (path.pattern) } }
-                                    td { (page::inline_code(path.operation(method).map_or("", |operation| &operation.summary))) }
-                                }
-                            }
-                        }
-                    }
-                }
+        let rows = html! {
+            @for path in paths {
+                @let url = explorer_url(&format!("{}{}", location.mount, path.pattern));
+                @let summary = path.operation(method).map_or("", |operation| &operation.summary);
+                (render_endpoint_row(&url, &path.pattern, summary))
             }
-        }
+        };
+        html! { @if !paths.is_empty() { (render_endpoint_table(title, &rows)) } }
     };
+
     let content = html! {
-        div.head { div { (page::breadcrumb(&location.ancestor_links(), location.last_segment())) p.soft { (page::inline_code(&spec.description)) } } (render_mount_actions(user, &location.mount)) }
+        div.head {
+            div {
+                (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
+                p.soft { (page::inline_code(&spec.description)) }
+            }
+            (render_mount_actions(user, &location.mount))
+        }
         (render_success_notice(user))
         (render_links("Lists", &lists, ApiMethod::List))
         (render_links("Configuration and status", &settings, ApiMethod::Get))
-        @if !operations.is_empty() { section {
-            h2 { "Operations" }
-            table {
-                caption.unseen { "Operations" }
-                thead { tr { th scope="col" { "Path" } th scope="col" { "Description" } } }
-                tbody {
-                    @for (path, operation) in operations {
-                        tr {
-                            td.path { a href=(form::form_url(&location.mount, &path.pattern, "post")) { (path.pattern) } }
-                            td { (page::inline_code(&operation.summary)) }
-                        }
-                    }
+        @if !operations.is_empty() {
+            (render_endpoint_table("Operations", &html! {
+                @for (path, operation) in &operations {
+                    @let url = form::form_url(&location.mount, &path.pattern, "post");
+                    (render_endpoint_row(&url, &path.pattern, &operation.summary))
                 }
-            }
-        } }
+            }))
+        }
     };
     location.render_page(user, &content)
+}
+
+/// A section with a table of [`render_endpoint_row`]s.
+fn render_endpoint_table(title: &str, rows: &Markup) -> Markup {
+    html! {
+        section {
+            h2 { (title) }
+            table {
+                caption.unseen { (title) }
+                thead { tr { th scope="col" { "Path" } th scope="col" { "Description" } } }
+                tbody { (rows) }
+            }
+        }
+    }
+}
+
+fn render_endpoint_row(url: &str, label: &str, summary: &str) -> Markup {
+    html! {
+        tr {
+            td.path { a href=(url) { (label) } }
+            td { (page::inline_code(summary)) }
+        }
+    }
 }
 
 /// Confirms the form that led to this page.
@@ -390,7 +429,7 @@ fn listing_columns(info: &Value) -> Vec<&str> {
     names
 }
 
-/// Names, each with its page.
+/// Shows the entries of a list endpoint, each with a link to its page.
 async fn show_listing(
     user: &ConsoleUser,
     location: &ExplorerLocation,
@@ -402,40 +441,18 @@ async fn show_listing(
         404 => ApiResponse::default(),
         _ => user.require_success(response)?,
     };
-    let (names, info) = (response.keys(), response.field("key_info"));
+    let names = response.keys();
+    let info = response.field("key_info");
     let columns = listing_columns(info);
-    // Something of this kind is made at the same path, with its name behind.
-    let create_path = spec.paths.iter().find(|other| {
-        let rest = other.pattern.strip_prefix(&path.pattern);
-        let is_name = rest.is_some_and(|rest| {
-            rest.starts_with('{') && rest.ends_with('}') && !rest.contains('/')
-        });
-        // Identity generates IDs: `entity/id/` lists what `entity` creates.
-        let collection = path.pattern.trim_end_matches('/').trim_end_matches("/id");
-        (is_name && other.creates_named_entry())
-            || (other.pattern == collection && purpose::is_identity_collection(location, other))
-    });
+
+    let create_path = find_create_path(location, spec, path);
     let may_create = user
         .capabilities_at(&[&location.path()])
         .await
         .allows_write(&location.path());
-    let create_path = create_path.filter(|_| may_create);
-    // PKI lists `issuers/`, and has each at `issuer/`.
-    let singular = location
-        .relative_path
-        .split_once("s/")
-        .map(|(singular, _)| singular);
-    let singular = singular.filter(|&singular| {
-        location.mount_type != "system"
-            && spec
-                .paths
-                .iter()
-                .any(|path| path.folder() == Some(singular))
-    });
-    let folder = singular.map_or_else(
-        || location.path(),
-        |singular| format!("{}{singular}/", location.mount),
-    );
+    let create_path = if may_create { create_path } else { None };
+
+    let folder = entry_folder(location, spec);
     let is_namespaces = location.path() == "sys/namespaces/";
     let entry_url = |name: &str| {
         explorer_url(&format!(
@@ -452,36 +469,95 @@ async fn show_listing(
         div.head {
             div {
                 (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
-                p.soft { (page::inline_code(path.operation(ApiMethod::List).map_or("", |operation| &operation.summary))) }
+                p.soft {
+                    (page::inline_code(
+                        path.operation(ApiMethod::List).map_or("", |operation| &operation.summary),
+                    ))
+                }
             }
             @if let Some(create_path) = create_path {
-                a.button.main href=(form::form_url(&location.mount, &create_path.pattern, "post")) { "New" }
+                a.button.main href=(form::form_url(&location.mount, &create_path.pattern, "post")) {
+                    "New"
+                }
             }
         }
         (render_success_notice(user))
-        @if names.is_empty() { p { "No entries." } }
-        @else {
+        @if names.is_empty() {
+            p { "No entries." }
+        } @else {
             table {
                 caption.unseen { "Entries" }
-                thead { tr {
-                    th scope="col" { @if columns.is_empty() { "Name" } @else { "Key" } }
-                    @for (index, column) in columns.iter().enumerate() { th.wide[index > 0] scope="col" { (input::field_label(column)) } }
-                } }
-                tbody { @for name in names.iter().take(MAX_ROWS) { tr {
-                    td.path { a href=(entry_url(name)) { (name) } }
-                    @for (index, column) in columns.iter().enumerate() {
-                        @let value = json_field(json_field(info, name), column);
-                        td.wide[index > 0] { @if !response::is_empty(value) { (response::render_value("", column, value)) } }
+                thead {
+                    tr {
+                        th scope="col" { @if columns.is_empty() { "Name" } @else { "Key" } }
+                        @for (index, column) in columns.iter().enumerate() {
+                            th.wide[index > 0] scope="col" { (input::field_label(column)) }
+                        }
                     }
-                } } }
+                }
+                tbody {
+                    @for name in names.iter().take(MAX_ROWS) {
+                        tr {
+                            td.path { a href=(entry_url(name)) { (name) } }
+                            @for (index, column) in columns.iter().enumerate() {
+                                @let value = json_field(json_field(info, name), column);
+                                td.wide[index > 0] {
+                                    @if !response::is_empty(value) {
+                                        (response::render_value("", column, value))
+                                    }
+                                }
+                            }
+                        }
+                    }
+                }
             }
-            p.soft.small.after { (text::pluralize(names.len(), "entry", "entries")) @if names.len() > MAX_ROWS { ", of which the first " (MAX_ROWS) " are shown" } }
+            p.soft.small.after {
+                (text::pluralize(names.len(), "entry", "entries"))
+                @if names.len() > MAX_ROWS { ", of which the first " (MAX_ROWS) " are shown" }
+            }
         }
     };
     location.render_page(user, &content)
 }
 
-/// One thing: what is known of it, and what can be done with it.
+/// The endpoint that creates the entries that `path` lists. It is usually the same path, followed by a name.
+fn find_create_path<'s>(
+    location: &ExplorerLocation,
+    spec: &'s EngineSpec,
+    path: &PathSpec,
+) -> Option<&'s PathSpec> {
+    spec.paths.iter().find(|other| {
+        let rest = other.pattern.strip_prefix(&path.pattern);
+        let is_name = rest.is_some_and(|rest| {
+            rest.starts_with('{') && rest.ends_with('}') && !rest.contains('/')
+        });
+        // Identity generates IDs: `entity/id/` lists what `entity` creates.
+        let collection = path.pattern.trim_end_matches('/').trim_end_matches("/id");
+        (is_name && other.creates_named_entry())
+            || (other.pattern == collection && purpose::is_identity_collection(location, other))
+    })
+}
+
+/// The API folder of a listing's entries. PKI lists `issuers/`, but has each entry below `issuer/`.
+fn entry_folder(location: &ExplorerLocation, spec: &EngineSpec) -> String {
+    let singular = location
+        .relative_path
+        .split_once("s/")
+        .map(|(singular, _)| singular);
+    let singular = singular.filter(|&singular| {
+        location.mount_type != "system"
+            && spec
+                .paths
+                .iter()
+                .any(|path| path.folder() == Some(singular))
+    });
+    singular.map_or_else(
+        || location.path(),
+        |singular| format!("{}{singular}/", location.mount),
+    )
+}
+
+/// Shows one entry: its current values, and the operations on it.
 async fn show_entry(
     user: &ConsoleUser,
     location: &ExplorerLocation,
@@ -489,11 +565,12 @@ async fn show_entry(
     path: &PathSpec,
 ) -> PageResult {
     let read_operation = path.operation(ApiMethod::Get);
-    let response = match read_operation.filter(|_| path.is_safe_to_read()) {
-        Some(_) => Some(user.get(&location.path()).await),
-        None => None,
+    let response = if read_operation.is_some() && path.is_safe_to_read() {
+        Some(user.get(&location.path()).await)
+    } else {
+        None
     };
-    // Settings that were never made can be made here.
+    // A 404 is no error: settings that were never written can be created here.
     if let Some(response) = response
         .as_ref()
         .filter(|response| !response.is_ok() && response.status != 404)
@@ -501,30 +578,14 @@ async fn show_entry(
         return Err(user.error_page(response));
     }
     let exists = response.as_ref().is_some_and(ApiResponse::is_ok);
-    let is_supported = |(folder, _): &(&str, _)| {
-        let flag = match *folder {
-            "encrypt" => "supports_encryption",
-            "decrypt" => "supports_decryption",
-            "sign" => "supports_signing",
-            _ => return true,
-        };
-        response
-            .as_ref()
-            .is_none_or(|response| response.field(flag) != false)
-    };
-    let related_operations =
-        spec.related_operations(path)
-            .filter(is_supported)
-            .map(|(folder, operation)| {
-                (
-                    format!("{}{folder}/{}", location.mount, location.last_segment()),
-                    operation,
-                )
-            });
-    let mut related_operations: Vec<_> = related_operations.collect();
+
+    let mut related_operations = supported_operations(location, spec, path, response.as_ref());
+
     let entry_path = location.path();
-    let editor_path = spec.editor_suffix(path).filter(|_| exists);
-    let editor_path = format!("{entry_path}{}", editor_path.unwrap_or_default());
+    let editor_path = match spec.editor_suffix(path) {
+        Some(suffix) if exists => format!("{entry_path}{suffix}"),
+        Some(_) | None => entry_path.clone(),
+    };
     let paths: Vec<_> = related_operations
         .iter()
         .map(|(path, _)| path.as_str())
@@ -532,9 +593,10 @@ async fn show_entry(
         .collect();
     let capabilities = user.capabilities_at(&paths).await;
     related_operations.retain(|(path, _)| capabilities.allows_any(&[path]));
-    let may_write = path.operation(ApiMethod::Post).filter(|_| {
-        capabilities.allows_write(&editor_path) && !(exists && purpose::is_immutable(location))
-    });
+
+    let may_write = path.operation(ApiMethod::Post).is_some()
+        && capabilities.allows_write(&editor_path)
+        && !(exists && purpose::is_immutable(location));
     let is_new = response.is_some() && !exists;
     let purpose = FormPurpose::classify(location, path, ApiMethod::Post, false, is_new);
     let write_label = if purpose == FormPurpose::Edit {
@@ -542,58 +604,132 @@ async fn show_entry(
     } else {
         purpose.button_label(path)
     };
-    let may_delete = path
-        .operation(ApiMethod::Delete)
-        .filter(|_| capabilities.allows("delete", &location.path()));
-    let segment_count = location.relative_path.split('/').count();
-    let subpath: Vec<_> = spec
-        .subpaths(path)
-        .filter(|subpath| {
-            subpath.pattern.trim_end_matches('/').split('/').count() <= segment_count + 2
-        })
-        .collect();
+    let may_delete = path.operation(ApiMethod::Delete).is_some()
+        && capabilities.allows("delete", &location.path());
+
+    let subpaths = nearby_subpaths(location, spec, path);
     let full_path = |subpath: &PathSpec| subpath.pattern.replacen(&path.pattern, &entry_path, 1);
-    let subpath = filter_permitted(user, subpath, full_path).await;
+    let subpaths = filter_permitted(user, subpaths, full_path).await;
+
     let content = html! {
         div.head {
             div {
                 (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
-                p.soft { (page::inline_code(read_operation.map_or("", |operation| &operation.summary))) }
+                p.soft {
+                    (page::inline_code(read_operation.map_or("", |operation| &operation.summary)))
+                }
             }
         }
         (render_success_notice(user))
         div.actions.after {
             @if read_operation.is_some() && response.is_none() {
-                form method="post" action=(location.url()) { button.button.main[may_write.is_none()] name="do" value="get" { (FormPurpose::Read.button_label(path)) } }
-            }
-            @if may_write.is_some() { a.button.main href=(with_query(&explorer_url(&editor_path), &[("do", "post")])) { (write_label) } }
-            @if may_delete.is_some() { a.button.danger href=(with_query(&location.url(), &[("do", "delete")])) { (FormPurpose::Delete.button_label(path)) } }
-        }
-        @if !related_operations.is_empty() {
-            section {
-                h2 { "Operations" }
-                dl.facts { @for (operation_path, operation) in &related_operations {
-                    dt.path { a href={ (explorer_url(operation_path)) @if operation.method == ApiMethod::Post { "?do=post" } } { (operation_path.strip_prefix(&location.mount).unwrap_or(operation_path)) } }
-                    dd { (page::inline_code(&operation.summary)) }
-                } }
-            }
-        }
-        @if let Some(response) = &response { section { h2 { "Current values" } @if response.is_ok() { (render_response(user, response)) } @else { p { "Nothing is stored at this path." } } } }
-        @if !subpath.is_empty() {
-            section {
-                h2 { "Related endpoints" }
-                table {
-                    caption.unseen { "Related endpoints" }
-                    thead { tr { th scope="col" { "Path" } th scope="col" { "Description" } } }
-                    tbody { @for subpath in subpath { (render_related_row(location, path, subpath)) } }
+                form method="post" action=(location.url()) {
+                    button.button.main[!may_write] name="do" value="get" {
+                        (FormPurpose::Read.button_label(path))
+                    }
                 }
             }
+            @if may_write {
+                a.button.main href=(with_query(&explorer_url(&editor_path), &[("do", "post")])) {
+                    (write_label)
+                }
+            }
+            @if may_delete {
+                a.button.danger href=(with_query(&location.url(), &[("do", "delete")])) {
+                    (FormPurpose::Delete.button_label(path))
+                }
+            }
+        }
+        @if !related_operations.is_empty() {
+            (render_related_operations(location, &related_operations))
+        }
+        @if let Some(response) = &response { (render_current_values(user, response)) }
+        @if !subpaths.is_empty() {
+            (render_endpoint_table("Related endpoints", &html! {
+                @for subpath in subpaths { (render_related_row(location, path, subpath)) }
+            }))
         }
     };
     location.render_page(user, &content)
 }
 
-/// A row for something below the thing that is shown.
+/// The API path and operation of each related operation that the entry in `response` supports.
+fn supported_operations<'s>(
+    location: &ExplorerLocation,
+    spec: &'s EngineSpec,
+    path: &PathSpec,
+    response: Option<&ApiResponse>,
+) -> Vec<(String, &'s OperationSpec)> {
+    let is_supported = |(folder, _): &(&str, _)| {
+        let flag = match *folder {
+            "encrypt" => "supports_encryption",
+            "decrypt" => "supports_decryption",
+            "sign" => "supports_signing",
+            _ => return true,
+        };
+        response.is_none_or(|response| response.field(flag) != false)
+    };
+    spec.related_operations(path)
+        .filter(is_supported)
+        .map(|(folder, operation)| {
+            let api_path = format!("{}{folder}/{}", location.mount, location.last_segment());
+            (api_path, operation)
+        })
+        .collect()
+}
+
+/// The endpoints at most two segments below the entry.
+fn nearby_subpaths<'s>(
+    location: &ExplorerLocation,
+    spec: &'s EngineSpec,
+    path: &'s PathSpec,
+) -> Vec<&'s PathSpec> {
+    let segment_count = location.relative_path.split('/').count();
+    spec.subpaths(path)
+        .filter(|subpath| {
+            subpath.pattern.trim_end_matches('/').split('/').count() <= segment_count + 2
+        })
+        .collect()
+}
+
+fn render_current_values(user: &ConsoleUser, response: &ApiResponse) -> Markup {
+    html! {
+        section {
+            h2 { "Current values" }
+            @if response.is_ok() {
+                (render_response(user, response))
+            } @else {
+                p { "Nothing is stored at this path." }
+            }
+        }
+    }
+}
+
+fn render_related_operations(
+    location: &ExplorerLocation,
+    operations: &[(String, &OperationSpec)],
+) -> Markup {
+    html! {
+        section {
+            h2 { "Operations" }
+            dl.facts {
+                @for (operation_path, operation) in operations {
+                    dt.path {
+                        a href={
+                            (explorer_url(operation_path))
+                            @if operation.method == ApiMethod::Post { "?do=post" }
+                        } {
+                            (operation_path.strip_prefix(&location.mount).unwrap_or(operation_path))
+                        }
+                    }
+                    dd { (page::inline_code(&operation.summary)) }
+                }
+            }
+        }
+    }
+}
+
+/// A table row for an endpoint below the entry that is shown.
 fn render_related_row(location: &ExplorerLocation, path: &PathSpec, subpath: &PathSpec) -> Markup {
     let suffix = subpath
         .pattern
@@ -609,10 +745,7 @@ fn render_related_row(location: &ExplorerLocation, path: &PathSpec, subpath: &Pa
         (false, None) => with_query(&explorer_url(&full_path), &[("do", "post")]),
         (true, _) => with_query(&location.url(), &[("do", "post"), ("below", suffix)]),
     };
-    html! {
-        tr {
-            td.path { a href=(url) { (suffix.trim_start_matches('/')) } }
-            td { (page::inline_code(read_operation.or(first_operation).map_or("", |operation| &operation.summary))) }
-        }
-    }
+    let operation = read_operation.or(first_operation);
+    let summary = operation.map_or("", |operation| &operation.summary);
+    render_endpoint_row(&url, suffix.trim_start_matches('/'), summary)
 }

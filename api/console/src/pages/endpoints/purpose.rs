@@ -22,16 +22,19 @@ const IDENTITY_COLLECTIONS: [&str; 7] = [
     "mfa/method/totp",
     "persona",
 ];
-/// A word of a path, and the button of its form.
+/// Path segments, and the button label of a form whose path contains them.
 #[rustfmt::skip]
 const BUTTON_LABELS: [(&str, &str); 38] = [
-    ("audit", "Enable"), ("backup", "Back up"), ("config", "Save"), ("create", "Create"), ("create-orphan", "Create"), ("creds", "Generate credentials"),
-    ("datakey", "Generate"), ("decrypt", "Decrypt"), ("destroy", "Destroy"), ("encrypt", "Encrypt"), ("export", "Export"), ("generate", "Generate"),
-    ("hash", "Hash"), ("hmac", "Generate HMAC"), ("import", "Import"), ("issue", "Issue"), ("login", "Log in"), ("lookup", "Look up"),
-    ("merge", "Merge"), ("password", "Save"), ("random", "Generate"), ("renew", "Renew"), ("reset", "Reset"), ("restore", "Restore"),
-    ("revoke", "Revoke"), ("rewrap", "Rewrap"), ("rotate", "Rotate"), ("rotate-role", "Rotate"), ("rotate-root", "Rotate"), ("secret-id", "Generate"),
-    ("sign", "Sign"), ("sign-intermediate", "Sign"), ("sign-verbatim", "Sign"), ("tidy", "Tidy"), ("trim", "Trim"), ("unwrap", "Unwrap"),
-    ("verify", "Verify"), ("wrap", "Wrap"),
+    ("audit", "Enable"), ("backup", "Back up"), ("config", "Save"), ("create", "Create"),
+    ("create-orphan", "Create"), ("creds", "Generate credentials"), ("datakey", "Generate"),
+    ("decrypt", "Decrypt"), ("destroy", "Destroy"), ("encrypt", "Encrypt"), ("export", "Export"),
+    ("generate", "Generate"), ("hash", "Hash"), ("hmac", "Generate HMAC"), ("import", "Import"),
+    ("issue", "Issue"), ("login", "Log in"), ("lookup", "Look up"), ("merge", "Merge"),
+    ("password", "Save"), ("random", "Generate"), ("renew", "Renew"), ("reset", "Reset"),
+    ("restore", "Restore"), ("revoke", "Revoke"), ("rewrap", "Rewrap"), ("rotate", "Rotate"),
+    ("rotate-role", "Rotate"), ("rotate-root", "Rotate"), ("secret-id", "Generate"),
+    ("sign", "Sign"), ("sign-intermediate", "Sign"), ("sign-verbatim", "Sign"), ("tidy", "Tidy"),
+    ("trim", "Trim"), ("unwrap", "Unwrap"), ("verify", "Verify"), ("wrap", "Wrap"),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +43,7 @@ pub(super) enum FormPurpose {
     Create,
     /// Starts from the stored values, and checks afterward that they changed.
     Edit,
-    /// Asks for the name of what is to be edited.
+    /// Prompts for the name of the entry to edit.
     Select,
     Delete,
     Read,
@@ -48,7 +51,7 @@ pub(super) enum FormPurpose {
 }
 
 impl FormPurpose {
-    /// `asks`: the form has inputs for the path's parameters. `is_new`: nothing was stored when the form was rendered.
+    /// `needs_parameters`: the form has inputs for the path's parameters. `is_new`: nothing was stored when the form was rendered.
     pub(super) fn classify(
         location: &ExplorerLocation,
         path: &PathSpec,
@@ -79,6 +82,7 @@ impl FormPurpose {
         };
         let verb = path.pattern.rsplit('/').find_map(verb);
         let verb = verb.map(|(_, verb)| *verb);
+
         match self {
             Self::Create => "Create",
             Self::Edit => "Save",
@@ -107,7 +111,8 @@ impl FormPurpose {
         let full_pattern = format!("{}{}", location.mount, path.pattern);
         match self {
             Self::Delete if path.is_mount() => Some(
-                "Disabling deletes everything stored at this path and revokes its leases and tokens. This cannot be undone.",
+                "Disabling deletes everything stored at this path and revokes its leases and \
+                 tokens. This cannot be undone.",
             ),
             Self::Delete
                 if full_pattern.ends_with("/soft-delete") || full_pattern == "sys/rotate/seal" =>
@@ -131,7 +136,7 @@ pub(super) fn is_identity_collection(location: &ExplorerLocation, path: &PathSpe
     location.mount == "identity/" && IDENTITY_COLLECTIONS.contains(&path.pattern.as_str())
 }
 
-/// A write to an existing TOTP key replaces its seed.
+/// Whether the mount's entries must not be edited: a write to an existing TOTP key replaces its seed.
 pub(super) fn is_immutable(location: &ExplorerLocation) -> bool {
     location.mount_type == "totp"
 }
@@ -156,7 +161,8 @@ pub(super) async fn check_existence(
             return existence::check_path(user, target).await;
         }
         "mfa/method/totp" => {
-            let (response, name) = (user.list(target).await, json_str(body, "method_name"));
+            let response = user.list(target).await;
+            let name = json_str(body, "method_name");
             let mut methods = response.field("key_info").as_object().into_iter().flatten();
             let is_present =
                 !name.is_empty() && methods.any(|(_, method)| json_field(method, "name") == name);
@@ -171,7 +177,10 @@ pub(super) async fn check_existence(
             } else {
                 "entity"
             };
-            let query = json!({ "alias_name": name, "alias_mount_accessor": json_str(body, "mount_accessor") });
+            let query = json!({
+                "alias_name": name,
+                "alias_mount_accessor": json_str(body, "mount_accessor"),
+            });
             let response = user.post(&format!("identity/lookup/{owner}"), &query).await;
             let is_present = response.data().is_some();
             (response, is_present)

@@ -13,8 +13,9 @@ use crate::{
 /// Fields that hold a secret in any response, also after a prefix, as `client_token` does.
 #[rustfmt::skip]
 const SECRET_FIELDS: [&str; 20] = [
-    "backup", "barcode", "bindpass", "code", "credentials", "jwt", "keys_base64", "otp", "password", "pem_bundle", "pin", "plaintext",
-    "private_key", "random_bytes", "recovery_keys", "secret", "secret_id", "secret_key", "token", "unlock_key",
+    "backup", "barcode", "bindpass", "code", "credentials", "jwt", "keys_base64", "otp", "password",
+    "pem_bundle", "pin", "plaintext", "private_key", "random_bytes", "recovery_keys", "secret",
+    "secret_id", "secret_key", "token", "unlock_key",
 ];
 /// Fields that hold a secret only if the request's path contains this text. `*` is every field.
 const SECRET_FIELDS_BY_PATH: [(&str, &str); 11] = [
@@ -104,16 +105,27 @@ pub(super) fn render_response_for_path(
             *value != *user.session.token && !is_empty(value) && name != "warnings"
         });
     }
+
     let lease_id = json_str(&response.body, "lease_id");
     let ttl = json_field(&response.body, "lease_duration")
         .as_u64()
         .unwrap_or_default();
+
     html! {
         (page::warnings(&response.body))
         @for section in sections.iter().filter(|section| !section.is_empty()) {
-            dl.facts.after { @for (name, value) in section { dt { (field_label(name)) } dd { (render_value(path, name, value)) } } }
+            dl.facts.after {
+                @for (name, value) in section {
+                    dt { (field_label(name)) } dd { (render_value(path, name, value)) }
+                }
+            }
         }
-        @if !lease_id.is_empty() { p.soft.after { "Lease " span.path { (lease_id) } " expires in " (text::format_rounded_duration(ttl)) "." } }
+        @if !lease_id.is_empty() {
+            p.soft.after {
+                "Lease " span.path { (lease_id) } " expires in "
+                (text::format_rounded_duration(ttl)) "."
+            }
+        }
     }
 }
 
@@ -129,6 +141,7 @@ pub(super) fn render_value(path: &str, name: &str, value: &Value) -> Markup {
     if is_secret(path, name, value) {
         return page::masked_value(name, &text::format_value(value));
     }
+
     let has_suffix = |suffixes: &[&str]| suffixes.iter().any(|suffix| name.ends_with(suffix));
     let is_flat = |items: &[Value]| !items.iter().any(|item| item.is_object() || item.is_array());
     match (value, value.as_u64()) {
@@ -146,7 +159,11 @@ pub(super) fn render_value(path: &str, name: &str, value: &Value) -> Markup {
         }
         (Value::String(text), _) if text::parse_unix_ms(text).is_some() => text::render_time(text),
         (Value::Null | Value::Number(_) | Value::String(_), _) => {
-            html! { span.path.lines data-copy[value.as_str().is_some_and(|text| text.len() > 16)] { (text::format_value(value)) } }
+            html! {
+                span.path.lines data-copy[value.as_str().is_some_and(|text| text.len() > 16)] {
+                    (text::format_value(value))
+                }
+            }
         }
         (Value::Array(_) | Value::Object(_), _) => {
             html! { pre.path.lines { (text::format_value(value)) } }

@@ -1,4 +1,4 @@
-//! What an engine can do, from the help that it gives itself: its paths, what can be done there, and which fields that takes.
+//! An engine's paths, operations and fields, parsed from the OpenAPI document in its help.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,19 +13,19 @@ use crate::{
     request::{outcome::EarlyResponse, user::ConsoleUser},
 };
 
-/// Kinds of engines that are remembered; there are a few dozen.
+/// The maximum number of cached mount types. There are a few dozen.
 const MAX_CACHED_SPECS: usize = 200;
 const BLOCK_SEPARATOR: &str = "\n---\n";
 
-/// All endpoints of a kind of engine.
+/// The endpoints of one mount type.
 #[derive(Debug, Default)]
 pub(super) struct EngineSpec {
-    /// One sentence.
+    /// A one-sentence description of the engine.
     pub(super) description: String,
     pub(super) paths: Vec<PathSpec>,
 }
 
-/// A path below the mount, such as `role/{name}`; with a slash at its end it lists names.
+/// A path pattern below the mount, such as `role/{name}`. A pattern that ends with a slash is a list endpoint.
 #[derive(Debug)]
 pub(super) struct PathSpec {
     pub(super) pattern: String,
@@ -49,32 +49,32 @@ pub(super) struct FieldSpec {
     pub(super) is_required: bool,
     /// The allowed values, or those of a list's items; empty if any value is allowed.
     pub(super) choices: Vec<String>,
-    /// As it would be typed; empty if none is declared.
+    /// The default as it would be typed; empty if none is declared.
     pub(super) default: String,
 }
 
-/// How a field is typed in.
+/// How a field is entered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExplorerFieldKind {
     Text,
-    /// A text with line breaks.
+    /// Text with line breaks.
     Multiline,
-    /// Covered while nobody types.
+    /// Masked unless the user is typing in it.
     Secret,
     Number,
     /// Typed with a unit, and read back as seconds.
     Duration,
     Boolean,
-    /// One value in a line.
+    /// One item per line.
     List,
     /// Texts with line breaks, with [`BLOCK_SEPARATOR`] between them.
     MultilineList,
-    /// As JSON.
+    /// Entered as JSON.
     Json,
 }
 
 impl EngineSpec {
-    /// The endpoints at `mount`. They are the same for all mounts of a kind, and secret to nobody who has a token.
+    /// Loads the endpoints of `mount`. They are cached by mount type: all mounts of a type have the same ones, and any token may see them.
     pub(super) async fn load(
         user: &ConsoleUser,
         mount_type: &str,
@@ -83,7 +83,8 @@ impl EngineSpec {
         static SPEC_CACHE: LazyLock<Mutex<BTreeMap<String, Arc<EngineSpec>>>> =
             LazyLock::new(Mutex::default);
         let cache = || SPEC_CACHE.lock().unwrap_or_else(PoisonError::into_inner);
-        // But for `sys`, which has more in the root namespace.
+
+        // The exception is `sys`, which has more endpoints in the root namespace.
         let is_namespace_sys =
             mount.trim_end_matches('/') == "sys" && !user.api.namespace().is_empty();
         let mount_type = if is_namespace_sys {
@@ -91,9 +92,11 @@ impl EngineSpec {
         } else {
             mount_type
         };
+
         if let Some(spec) = cache().get(mount_type) {
             return Ok(Arc::clone(spec));
         }
+
         let response = user.require_success(user.get_with_query(mount, &[("help", "1")]).await)?;
         let spec = Arc::new(Self::parse(&response.body));
         let mut cache = cache();
@@ -124,7 +127,7 @@ impl EngineSpec {
         }
     }
 
-    /// The path that `inner` is an example of: the one with the most words in common.
+    /// The pattern that matches `relative_path` with the most literal segments.
     pub(super) fn best_match(&self, relative_path: &str) -> Option<&PathSpec> {
         let matches = self
             .paths
@@ -135,7 +138,7 @@ impl EngineSpec {
             .map(|(_, path)| path)
     }
 
-    /// What is done by the name of a thing at other paths: `issue/{role}` for `roles/{name}`.
+    /// The operations at other paths that take an entry's name, such as `issue/{role}` for `roles/{name}`.
     pub(super) fn related_operations(
         &self,
         path: &PathSpec,
@@ -154,17 +157,19 @@ impl EngineSpec {
         operations.filter(move |(folder, _)| folders.contains(folder))
     }
 
-    /// What follows an entry's path in that of the endpoint that edits it, if writing to the entry's own path only creates it.
+    /// The suffix of the endpoint that edits an entry, if a write to the entry's own path only creates it.
     pub(super) fn editor_suffix(&self, path: &PathSpec) -> Option<&'static str> {
         let exists = |suffix: &&str| {
             let pattern = format!("{}{suffix}", path.pattern);
             self.paths.iter().any(|other| other.pattern == pattern)
         };
-        let suffix = ["/config", "/tune"].into_iter().find(exists);
-        suffix.filter(|_| path.creates_named_entry())
+        if !path.creates_named_entry() {
+            return None;
+        }
+        ["/config", "/tune"].into_iter().find(exists)
     }
 
-    /// What belongs to one thing: the paths below its own.
+    /// The paths below `path`.
     pub(super) fn subpaths<'s>(&'s self, path: &'s PathSpec) -> impl Iterator<Item = &'s PathSpec> {
         let prefix = format!("{}/", path.pattern.trim_end_matches('/'));
         self.paths.iter().filter(move |path| {
@@ -173,7 +178,7 @@ impl EngineSpec {
     }
 }
 
-/// How well a path fits a pattern: more words in common first, then fewer parameters that swallow slashes. `None`: not at all.
+/// Scores how well `path` matches `pattern`: first by more literal segments, then by fewer extra segments in the last parameter. `None` if it does not match.
 fn match_score(pattern: &str, path: &str) -> Option<(usize, std::cmp::Reverse<usize>)> {
     if pattern.ends_with('/') != path.ends_with('/') {
         return None;
@@ -181,12 +186,13 @@ fn match_score(pattern: &str, path: &str) -> Option<(usize, std::cmp::Reverse<us
     let expected: Vec<&str> = pattern.trim_end_matches('/').split('/').collect();
     let segments: Vec<&str> = path.trim_end_matches('/').split('/').collect();
     let is_parameter = |segment: &str| segment.starts_with('{');
-    // Only the last parameter may stand for several words.
+    // Only the last parameter may span several segments.
     let extra_segments = segments.len().checked_sub(expected.len())?;
     let last_parameter = expected.iter().rposition(|segment| is_parameter(segment));
     if extra_segments > 0 && last_parameter.is_none() {
         return None;
     }
+
     let mut literal_matches = 0;
     let mut segments = segments.into_iter();
     for (index, expected) in expected.iter().enumerate() {
@@ -205,7 +211,7 @@ fn match_score(pattern: &str, path: &str) -> Option<(usize, std::cmp::Reverse<us
 }
 
 impl PathSpec {
-    /// What stands in braces.
+    /// The names of the pattern's parameters.
     pub(super) fn parameters(&self) -> impl Iterator<Item = &str> {
         self.pattern.split(['{', '}']).skip(1).step_by(2)
     }
@@ -222,7 +228,7 @@ impl PathSpec {
         (!name.contains('/')).then_some(folder)
     }
 
-    /// Whether following a link may read it. Some reads make a user or give out a key; what can be written too is as a rule a setting.
+    /// Whether following a link may read this path. Some reads create a user or return a key; a path that can also be written is usually a setting.
     pub(super) fn is_safe_to_read(&self) -> bool {
         let is_setting = self.operation(ApiMethod::Post).is_some()
             || self.operation(ApiMethod::Delete).is_some();
@@ -270,7 +276,10 @@ impl PathSpec {
     /// Whether a write changes settings that can be read back.
     pub(super) fn is_editable(&self) -> bool {
         #[rustfmt::skip]
-        const ACTIONS: [&str; 8] = ["attempt", "authorize", "code", "feature-level", "init", "lookup", "lookup-self", "verify"];
+        const ACTIONS: [&str; 8] = [
+            "attempt", "authorize", "code", "feature-level", "init", "lookup", "lookup-self",
+            "verify",
+        ];
         let last_literal = self
             .pattern
             .rsplit('/')
@@ -314,6 +323,7 @@ impl OperationSpec {
             "delete" => ApiMethod::Delete,
             _ => return None,
         };
+
         let body = json_field(json_field(operation, "requestBody"), "content");
         let schema = json_field(json_field(body, "application/json"), "schema");
         let required = json_field(schema, "required").as_array();
@@ -329,6 +339,7 @@ impl OperationSpec {
             .flatten();
         let fields =
             properties.map(|(name, schema)| FieldSpec::parse(name, schema, is_required(name)));
+
         let parameters = json_field(operation, "parameters")
             .as_array()
             .into_iter()
@@ -341,7 +352,8 @@ impl OperationSpec {
                 true,
             )
         });
-        // What has another name today still works, and is in nobody's way here.
+
+        // Deprecated aliases of fields still work, but are left out of the form.
         let fields = fields.filter(|field| !field.description.starts_with("Older name of"));
         Some(Self {
             method,
@@ -375,7 +387,7 @@ impl FieldSpec {
         }
     }
 
-    /// One text for all ways to type a value; empty for no value.
+    /// The same text for all ways to type a value; empty for no value.
     pub(super) fn canonical_text(&self, text: &str) -> String {
         let Some(mut value) = self.kind.parse_value(text) else {
             return text.trim().to_owned();
@@ -385,7 +397,7 @@ impl FieldSpec {
         }
         // Checkboxes are submitted in the order of the page.
         let uses_checkboxes = self.is_policy_list() || !self.choices.is_empty();
-        if let Some(items) = value.as_array_mut().filter(|_| uses_checkboxes) {
+        if uses_checkboxes && let Some(items) = value.as_array_mut() {
             items.sort_by_key(Value::to_string);
             items.dedup();
         }
@@ -412,8 +424,9 @@ impl ExplorerFieldKind {
             .iter()
             .any(|suffix| name.ends_with(suffix))
             || matches!(name, "policy" | "rules" | "template");
+
         let schema_type = json_field(schema, "type");
-        // Of something that may be left out: its type, and null.
+        // An optional field has two types: its own, and null.
         let schema_type = schema_type
             .get(0)
             .unwrap_or(schema_type)
@@ -433,13 +446,13 @@ impl ExplorerFieldKind {
         }
     }
 
-    /// What was typed, as the API wants it; `None`: nothing was, or it is no JSON.
+    /// Converts typed text to the API's JSON; `None` if the text is empty or invalid JSON.
     pub(super) fn parse_value(self, text: &str) -> Option<Value> {
         if text.trim().is_empty() {
             return None;
         }
         match self {
-            // The API takes numbers as texts, and durations such as `1h` too.
+            // The API accepts numbers as strings, and also durations such as `1h`.
             Self::Text | Self::Multiline | Self::Secret => Some(text.into()),
             Self::Number | Self::Duration => Some(text.trim().into()),
             Self::Boolean => Some((text == "true").into()),
@@ -452,7 +465,7 @@ impl ExplorerFieldKind {
         }
     }
 
-    /// What a field holds that was emptied.
+    /// The value that clears a field.
     pub(super) fn empty_value(self) -> Value {
         match self {
             Self::Text | Self::Multiline | Self::Secret => "".into(),
@@ -464,7 +477,7 @@ impl ExplorerFieldKind {
         }
     }
 
-    /// A value as it is typed.
+    /// Formats a value as it would be typed.
     pub(super) fn format_value(self, value: &Value) -> String {
         match (self, value) {
             (_, Value::Null) => String::new(),

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{client::api::ApiResponse, request::user::ConsoleUser};
 
-/// Mount types, and the beginnings of their paths at which a write keeps the fields that it omits. Any other write is taken to reset them.
+/// Mount types, and the path prefixes at which a write keeps the fields that it omits. Any other write is assumed to reset them.
 #[rustfmt::skip]
 const PARTIAL_WRITES: [(&str, &[&str]); 17] = [
     ("approle", &["role/"]),
@@ -17,14 +17,20 @@ const PARTIAL_WRITES: [(&str, &[&str]); 17] = [
     ("cert", &["certs/", "config"]),
     ("database", &["config/", "roles/", "static-roles/"]),
     ("gcp", &["role/"]),
-    ("identity", &["alias/", "entity/", "entity-alias/", "group/", "oidc/assignment/", "oidc/client/", "oidc/key/", "oidc/provider/", "oidc/scope/", "persona/"]),
+    ("identity", &[
+        "alias/", "entity/", "entity-alias/", "group/", "oidc/assignment/", "oidc/client/",
+        "oidc/key/", "oidc/provider/", "oidc/scope/", "persona/",
+    ]),
     ("jwt", &["role/"]),
     ("kubernetes", &["role/"]),
     ("kv", &["config"]),
     ("ldap", &["config"]),
     ("oidc", &["role/"]),
     ("pki", &["config/acme", "config/auto-tidy", "config/cluster", "config/crl", "config/urls"]),
-    ("system", &["auth/", "mounts/", "quotas/config", "rotate/config", "rotate/keyring/config", "storage/raft/autopilot/"]),
+    ("system", &[
+        "auth/", "mounts/", "quotas/config", "rotate/config", "rotate/keyring/config",
+        "storage/raft/autopilot/",
+    ]),
     ("token", &["roles/"]),
     ("transit", &["keys/"]),
     ("userpass", &["users/"]),
@@ -33,7 +39,7 @@ const PARTIAL_WRITES: [(&str, &[&str]); 17] = [
 /// The response to a read of what a form edits.
 pub(super) struct StoredFormValues {
     pub(super) response: ApiResponse,
-    /// By the name of the field that writes them; empty if the read failed.
+    /// The values by the name of the field that writes them; empty if the read failed.
     pub(super) values: Map<String, Value>,
 }
 

@@ -15,20 +15,20 @@ use crate::{
     request::{outcome::PageResult, params::FormParams},
 };
 
-/// Longest session, milliseconds: a working day.
+/// The maximum lifetime of a session: a working day.
 const MAX_SESSION_MS: u64 = 12 * 3_600_000;
-/// The same for a token that cannot end a session early.
+/// The maximum lifetime of a session that a logout cannot close.
 const MAX_SESSION_WITHOUT_MARKER_MS: u64 = 3_600_000;
 
-/// What a login comes to.
+/// The outcome of a login request.
 pub(crate) enum LoginStep {
-    /// They are in.
+    /// The login is complete.
     LoggedIn(ConsoleSession),
-    /// Something else is to be done first.
+    /// The browser must complete another step first: MFA, or the login at an identity provider.
     Continue(Response),
 }
 
-/// Goes on after an attempt to log in; `given` holds in `to` where somebody wanted to go.
+/// Responds to a login attempt. On success, it sets the session cookie and redirects to the parameter `to`.
 pub(crate) async fn complete_login(
     api: &dyn ConsoleApi,
     headers: &HeaderMap,
@@ -47,13 +47,15 @@ pub(crate) async fn complete_login(
     let Some(cookie) = session.set_cookie_header(api, headers) else {
         return reject("This token is too long for a browser cookie.").await;
     };
-    // The browser loses their cookies, so no logout could close them later.
+
+    // The new cookie replaces those of earlier sessions, so no logout could close them later.
     for replaced in ConsoleSession::all_from_headers(api, headers) {
         if replaced.salt != session.salt {
             lifecycle::close(api, &replaced).await;
         }
     }
-    // Only to a page of our own, whatever the form says.
+
+    // Redirect only to a console page, whatever the form says.
     let return_url = params.get("to");
     let is_console_url = return_url.starts_with("/ui/") && !return_url.contains(['\\', '\n', '\r']);
     let return_url = if is_console_url {
@@ -68,7 +70,7 @@ pub(crate) async fn complete_login(
         .into_response())
 }
 
-/// An address as it came from elsewhere, safe for a header.
+/// Encodes an untrusted URL again, so that it is safe in a header.
 fn reencode_url(url: &str) -> String {
     let (path, query) = url.split_once('?').unwrap_or((url, ""));
     let decoded_path = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
@@ -81,7 +83,7 @@ fn reencode_url(url: &str) -> String {
     }
 }
 
-/// What the answer to a login comes to: a session, or the question for a second factor.
+/// Turns a login response into a session, or into the MFA prompt.
 pub(crate) async fn handle_login_response(
     api: &dyn ConsoleApi,
     params: &FormParams,
@@ -91,6 +93,7 @@ pub(crate) async fn handle_login_response(
     if let Some(page) = mfa::render_mfa_prompt(api, auth, params) {
         return Ok(LoginStep::Continue(page));
     }
+
     let token = json_field(auth, "client_token")
         .as_str()
         .unwrap_or_default();
@@ -102,7 +105,8 @@ pub(crate) async fn handle_login_response(
         ttl => MAX_SESSION_MS.min(ttl.saturating_mul(1_000)),
     };
     let own_session = new_session(token, SessionKind::OwnToken, api.now_ms() + lifetime_ms)?;
-    // A token that logging out could not revoke is treated as one that was typed in.
+
+    // A token that a logout could not revoke is treated as a borrowed one.
     let body = json!({ "paths": [REVOKE_SELF_PATH] });
     let capabilities = calls::send(
         api,
@@ -122,6 +126,7 @@ pub(crate) async fn handle_login_response(
             .await
             .map(LoginStep::LoggedIn);
     }
+
     lifecycle::store(api, own_session)
         .await
         .map(LoginStep::LoggedIn)
@@ -132,11 +137,13 @@ fn new_session(
     kind: SessionKind,
     expires_at_ms: u64,
 ) -> Result<ConsoleSession, String> {
-    let session = ConsoleSession::new(token, kind, expires_at_ms).filter(|_| !token.is_empty());
-    session.ok_or_else(|| "The server did not issue a token.".to_owned())
+    match ConsoleSession::new(token, kind, expires_at_ms) {
+        Some(session) if !token.is_empty() => Ok(session),
+        Some(_) | None => Err("The server did not issue a token.".to_owned()),
+    }
 }
 
-/// A session with a token that the user has, and may use elsewhere.
+/// Creates a session for a token that the user already has, and may also use elsewhere.
 pub(super) async fn session_for_borrowed_token(
     api: &dyn ConsoleApi,
     token: &str,
@@ -144,7 +151,8 @@ pub(super) async fn session_for_borrowed_token(
     if token.is_empty() {
         return Err("Enter a token.".to_owned());
     }
-    // Needs no right, but a token that is valid.
+
+    // This endpoint needs a valid token, but no capability.
     let validation =
         calls::send_without_body(api, Some(token), ApiMethod::Get, "sys/internal/ui/mounts").await;
     match validation.status {
@@ -152,6 +160,7 @@ pub(super) async fn session_for_borrowed_token(
         403 => return Err("This token is invalid, expired or revoked.".to_owned()),
         _ => return Err(validation.error_message()),
     }
+
     let lookup =
         calls::send_without_body(api, Some(token), ApiMethod::Get, "auth/token/lookup-self").await;
     if lookup
@@ -160,9 +169,12 @@ pub(super) async fn session_for_borrowed_token(
         .is_some_and(|uses| uses > 0)
     {
         return Err(
-            "Tokens with a use limit cannot be used in the console, because each page sends several requests.".to_owned(),
+            "Tokens with a use limit cannot be used in the console, because each page sends \
+             several requests."
+                .to_owned(),
         );
     }
+
     let now_ms = api.now_ms();
     let token_expires_at_ms = lookup
         .field("expire_time")
@@ -177,7 +189,10 @@ pub(super) async fn session_for_borrowed_token(
     if api.stores_sessions() {
         return lifecycle::store(api, session).await;
     }
-    let marker = json!({ "about": "Marks an open console session. Deleting this entry closes the session." });
+
+    let marker = json!({
+        "about": "Marks an open console session. Deleting this entry closes the session.",
+    });
     let marker_response = calls::send(
         api,
         Some(token),

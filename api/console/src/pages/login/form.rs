@@ -15,7 +15,7 @@ use crate::{
     request::{namespace, params::FormParams},
 };
 
-/// The form, with why nobody was logged in.
+/// Renders the login page, with the `error` of a failed attempt. A sealed or uninitialized node shows its own form instead.
 pub(crate) async fn render_login_page(
     api: &dyn ConsoleApi,
     params: &FormParams,
@@ -38,10 +38,24 @@ pub(crate) async fn render_login_page(
                     (sealed::render_unseal_form(&status, error))
                 } @else {
                     h1 { "Log in" @if !cluster_name.is_empty() { " to " (cluster_name) } }
-                    @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Login failed. " } (reason) })) }
-                    @if params.get("to").contains("max_age=") { p { "The application requires a recent login. An older token is not accepted." } }
-                    p.after { a href=(with_query("/ui/namespace", &[("to", params.get("to"))])) { (namespace::label(api)) } }
-                    (namespace::add_namespace_to_forms(api, render_login_methods(api, params).await))
+                    @if let Some(reason) = error {
+                        (page::alert(Severity::Error, &html! { b { "Login failed. " } (reason) }))
+                    }
+                    @if params.get("to").contains("max_age=") {
+                        p {
+                            "The application requires a recent login. An older token is not \
+                             accepted."
+                        }
+                    }
+                    p.after {
+                        a href=(with_query("/ui/namespace", &[("to", params.get("to"))])) {
+                            (namespace::label(api))
+                        }
+                    }
+                    (namespace::add_namespace_to_forms(
+                        api,
+                        render_login_methods(api, params).await,
+                    ))
                     p.after { a href="/ui/once" { "Unwrap a secret" } }
                 }
             }
@@ -59,11 +73,11 @@ pub(crate) async fn render_login_page(
     page::unauthenticated_page("Log in", cluster_name, &content)
 }
 
-/// A way to log in: what is asked for.
+/// The login form of one auth method.
 struct LoginMethodForm {
     method_type: &'static str,
     title: &'static str,
-    /// Where it is unless somebody says otherwise.
+    /// The default mount path.
     default_path: &'static str,
     fields: &'static [LoginField],
     button_label: &'static str,
@@ -74,7 +88,7 @@ struct LoginField {
     label: &'static str,
     hint: &'static str,
     is_secret: bool,
-    /// What browsers and password safes call it.
+    /// The `autocomplete` attribute, by which browsers and password managers recognize the field.
     autocomplete: &'static str,
 }
 
@@ -102,7 +116,7 @@ const ROLE: LoginField = LoginField {
     autocomplete: "off",
 };
 
-/// What proves who somebody is, and is pasted in.
+/// A masked field for a credential that is pasted in.
 const fn credential_field(name: &'static str, label: &'static str) -> LoginField {
     LoginField {
         name,
@@ -205,7 +219,7 @@ const LOGIN_METHODS: [LoginMethodForm; 9] = [
     },
 ];
 
-/// All ways; the first that the cluster shows to everybody is open.
+/// Renders the forms of all auth methods. By default, the first one that is listed for unauthenticated clients is expanded.
 async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Markup {
     let mounts =
         calls::send_without_body(api, None, ApiMethod::Get, "sys/internal/ui/mounts").await;
@@ -218,6 +232,7 @@ async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Mark
             ))
         })
         .collect();
+
     let find_listed_mount = |method: &LoginMethodForm| {
         listed_mounts.iter().find(|(_, kind)| match *kind {
             "kubernetes" | "gcp" | "azure" => method.method_type == "jwt",
@@ -232,6 +247,7 @@ async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Mark
         method => method,
     };
     let return_url = params.get("to");
+
     html! {
         div.after {
             @for method in &LOGIN_METHODS {
@@ -239,16 +255,25 @@ async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Mark
                     summary { (method.title) }
                     form method="post" action="/ui/login" {
                         input type="hidden" name="way" value=(method.method_type);
-                        @if !return_url.is_empty() { input type="hidden" name="to" value=(return_url); }
+                        @if !return_url.is_empty() {
+                            input type="hidden" name="to" value=(return_url);
+                        }
                         @for field in method.fields { (render_input(method, field, params)) }
                         @if !method.default_path.is_empty() {
-                            @let path = find_listed_mount(method).map_or(method.default_path, |(path, _)| path);
-                            @let custom_path = params.get_non_empty("path").filter(|custom_path| method.method_type == selected_type && *custom_path != path);
-                            // A link must not send a password elsewhere unseen.
+                            @let path = find_listed_mount(method)
+                                .map_or(method.default_path, |(path, _)| path);
+                            @let custom_path = params.get_non_empty("path")
+                                .filter(
+                                    |custom_path| method.method_type == selected_type
+                                        && *custom_path != path,
+                                );
+                            // Expanded, so that a link cannot send a password to another mount unnoticed.
                             details.field open[custom_path.is_some()] {
                                 summary.small { "Custom mount path" }
                                 label for={ (method.method_type) "-path" } { "Mount path" }
-                                input.path id={ (method.method_type) "-path" } name="path" value=(custom_path.unwrap_or(path)) autocapitalize="none" spellcheck="false";
+                                input.path id={ (method.method_type) "-path" } name="path"
+                                    value=(custom_path.unwrap_or(path)) autocapitalize="none"
+                                    spellcheck="false";
                             }
                         }
                         div.actions { button.button.main { (method.button_label) } }
@@ -271,8 +296,10 @@ fn render_input(method: &LoginMethodForm, field: &LoginField, params: &FormParam
     html! {
         div.field {
             label for=(id) { (field.label) }
-            input id=(id) name=(field.name) type=(if field.is_secret { "password" } else { "text" }) value=[Some(value).filter(|value| !value.is_empty())]
-                autocomplete=(field.autocomplete) autocapitalize="none" spellcheck="false" required[is_required] aria-describedby=[hint.as_ref()];
+            input id=(id) name=(field.name) type=(if field.is_secret { "password" } else { "text" })
+                value=[Some(value).filter(|value| !value.is_empty())]
+                autocomplete=(field.autocomplete) autocapitalize="none" spellcheck="false"
+                required[is_required] aria-describedby=[hint.as_ref()];
             @if let Some(hint) = &hint { p.hint id=(hint) { (field.hint) } }
         }
     }

@@ -15,7 +15,7 @@ use crate::{
 
 pub(super) const REVOKE_SELF_PATH: &str = "auth/token/revoke-self";
 
-/// Ends the session, for every copy of its cookie. If that fails, this browser is logged out all the same, and told what is left.
+/// Closes the session for every copy of its cookie. If that fails, this browser is still logged out, and the page says how long a copy works.
 pub(crate) async fn log_out(parts: Parts) -> PageResult {
     let api = namespace::root_namespace_api(&parts)?;
     let mut left_open = Vec::new();
@@ -24,15 +24,18 @@ pub(crate) async fn log_out(parts: Parts) -> PageResult {
             left_open.push(session.kind);
         }
     }
-    // A sealed node opens no cookie.
+    // A sealed node cannot decrypt cookies, so it has closed nothing.
     let is_sealed = api.cookie_key(&[0; 16]).is_none();
     let text = match (left_open.as_slice(), is_sealed) {
         ([], false) => return Ok(redirect_to_login(&parts.headers)),
         ([SessionKind::BorrowedTokenWithoutMarker], false) => {
-            "Sessions of this token cannot be closed on the server until the cluster’s upgrade is finalized. A copy of the session cookie works for up to an hour, or until the token expires."
+            "Sessions of this token cannot be closed on the server until the cluster’s upgrade is \
+             finalized. A copy of the session cookie works for up to an hour, or until the token \
+             expires."
         }
         _ => {
-            "The server could not close the session. A copy of the session cookie works for up to 12 hours, or until the token is revoked."
+            "The server could not close the session. A copy of the session cookie works for up to \
+             12 hours, or until the token is revoked."
         }
     };
     let cookie = session::clear_cookie_header(&parts.headers).map(|cookie| (SET_COOKIE, cookie));
@@ -40,7 +43,7 @@ pub(crate) async fn log_out(parts: Parts) -> PageResult {
     Ok((AppendHeaders(cookie), page).into_response())
 }
 
-/// Closes the session, and revokes a token that was made for it. Either is enough.
+/// Closes the session, and revokes a token that was issued for it. Returns whether either succeeded.
 async fn end_session(api: &dyn ConsoleApi, session: &ConsoleSession) -> bool {
     let is_closed = lifecycle::close(api, session).await;
     let token = Some(session.token.as_str());
@@ -50,7 +53,7 @@ async fn end_session(api: &dyn ConsoleApi, session: &ConsoleSession) -> bool {
         | SessionKind::BorrowedTokenWithoutMarker
         | SessionKind::StoredBorrowedToken => is_closed,
         SessionKind::StoredOwnToken => revoke().await.is_ok() || is_closed,
-        // A refusal may mean that it was revoked before, or that a policy is in the way.
+        // An error may mean that the token was already revoked, or that a policy denies the request.
         SessionKind::OwnToken => {
             revoke().await.is_ok() || {
                 let validation =

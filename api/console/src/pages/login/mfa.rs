@@ -1,4 +1,4 @@
-//! The second factor of a login: a code that an authenticator app shows.
+//! The MFA step of a login: a passcode from an authenticator app.
 
 use std::collections::BTreeMap;
 
@@ -12,8 +12,7 @@ use crate::{
     request::{namespace, params::FormParams},
 };
 
-/// The page that asks for what `auth` says is missing; `None`: nothing is. Any one method of each requirement will do: the first that is
-/// answered by a code is asked for.
+/// Renders the prompt for the MFA requirement in `auth`. Any one method satisfies a constraint, so the first that uses a passcode is chosen. `None` if there is no requirement, or a constraint has no such method.
 pub(crate) fn render_mfa_prompt(
     api: &dyn ConsoleApi,
     auth: &Value,
@@ -34,21 +33,34 @@ pub(crate) fn render_mfa_prompt(
             .filter(|name| !name.is_empty());
         methods.insert(json_field(method, "id").as_str()?, name);
     }
+
     let content = html! {
         div.narrow {
-            div.head { div { h1 { "Multi-factor authentication" } p { "Enter the current code from your authenticator app." } } }
+            div.head {
+                div {
+                    h1 { "Multi-factor authentication" }
+                    p { "Enter the current code from your authenticator app." }
+                }
+            }
             form.narrow-form method="post" action="/ui/login" {
                 input type="hidden" name="way" value="factor";
                 input type="hidden" name="request" value=(request_id);
                 input type="hidden" name="to" value=(params.get("to"));
                 @for (id, name) in &methods {
                     div.field {
-                        label for={ "code-" (id) } { "Code" @if let Some(name) = name { " for " (name) } }
+                        label for={ "code-" (id) } {
+                            "Code"
+                            @if let Some(name) = name { " for " (name) }
+                        }
                         input type="hidden" name="method" value=(id);
-                        input id={ "code-" (id) } name="code" inputmode="numeric" autocomplete="one-time-code" required;
+                        input id={ "code-" (id) } name="code" inputmode="numeric"
+                            autocomplete="one-time-code" required;
                     }
                 }
-                div.actions { button.button.main { "Log in" } a.button href="/ui/login" { "Cancel" } }
+                div.actions {
+                    button.button.main { "Log in" }
+                    a.button href="/ui/login" { "Cancel" }
+                }
             }
         }
     };
@@ -62,7 +74,7 @@ pub(crate) fn render_mfa_prompt(
     )
 }
 
-/// What that page's form asks the API.
+/// The API path and request body for the submitted MFA form.
 pub(crate) fn build_validate_request(params: &FormParams) -> (String, Value) {
     let codes = params.get_all("method").zip(params.get_all("code"));
     let codes = codes.map(|(method, code)| (method.to_owned(), json!([code.trim()])));

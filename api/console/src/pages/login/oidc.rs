@@ -1,11 +1,11 @@
 //! OpenID Connect: login through an external identity provider, and this server as the provider for other applications.
 //!
-//! - To an identity provider by a link, and back to an address that ends with the method's `oidc/callback`.
-//! - Other programs send browsers to `…/oidc/provider/<name>/authorize`, and get them back with a code.
+//! - Login: the browser is sent to the identity provider, and returns to a URL that ends with the auth method's `oidc/callback`.
+//! - Provider: applications send browsers to `…/oidc/provider/<name>/authorize`, and get them back with a code.
 //!
 //! Invariants
-//! - Who comes back is logged in only by the browser that began: it has a cookie that no other site can set, and whose salt is the login's nonce.
-//! - The address to come back to is that of Vault's own interface, so roles made for it work: `<server>/ui/vault/auth/<path>/oidc/callback`.
+//! - Only the browser that started a login can complete it. It has a cookie that no other site can set, and whose salt is the login's nonce.
+//! - The callback URL is that of Vault's UI, so roles written for Vault work: `<server>/ui/vault/auth/<path>/oidc/callback`.
 
 use axum::{
     extract::{FromRequestParts as _, Path},
@@ -47,11 +47,11 @@ use crate::{
     },
 };
 
-/// Binds the cookie to what it is for.
+/// Binds the cookie to its purpose.
 const LOGIN_COOKIE_AAD: &[u8] = b"strongroom-console-login/1";
-/// Makes the cookie's name of the session's.
+/// Appended to the session cookie's name to form this cookie's.
 const LOGIN_COOKIE_SUFFIX: &str = "-login";
-/// Seconds for logging in over there.
+/// The time allowed for logging in at the identity provider.
 const LOGIN_TIMEOUT_SECONDS: u64 = 600;
 
 /// Sends the browser to the identity provider.
@@ -65,6 +65,7 @@ pub(crate) async fn start_login(
     let origin = origin.ok_or("The browser sent no Origin header.")?;
     let redirect_uri = format!("{origin}/ui/vault/auth/{path}/oidc/callback");
     let salt = generate_salt().ok_or("The server’s random number generator failed.")?;
+
     let role = params.get("role").trim();
     let body =
         json!({ "role": role, "redirect_uri": redirect_uri, "client_nonce": BASE64.encode(salt) });
@@ -82,19 +83,23 @@ pub(crate) async fn start_login(
                 .to_owned(),
         );
     }
+
     let url = response.field("auth_url").as_str().unwrap_or_default();
     let refresh = HeaderValue::from_str(&format!("0;url={url}"));
     let (true, Ok(refresh)) = (url.starts_with("http"), refresh) else {
         return Err(format!(
-            "The role does not allow the redirect URI {redirect_uri}. Add it to the role’s allowed_redirect_uris."
+            "The role does not allow the redirect URI {redirect_uri}. Add it to the role’s \
+             allowed_redirect_uris."
         ));
     };
+
     let plaintext = Zeroizing::new([origin, "\n", params.get("to")].concat().into_bytes());
     let ciphertext =
         encrypt_value(api, LOGIN_COOKIE_AAD, &salt, plaintext).ok_or("This node is sealed.")?;
     let (name, secure_attribute) = session::cookie_name_and_secure_attribute(headers);
     let cookie = format!(
-        "{name}{LOGIN_COOKIE_SUFFIX}={ciphertext}; Path=/; Max-Age={LOGIN_TIMEOUT_SECONDS}; HttpOnly; SameSite=Lax{secure_attribute}"
+        "{name}{LOGIN_COOKIE_SUFFIX}={ciphertext}; Path=/; Max-Age={LOGIN_TIMEOUT_SECONDS}; \
+         HttpOnly; SameSite=Lax{secure_attribute}"
     );
     let page = render_redirect_page(url, refresh, "Redirecting to your identity provider");
     Ok(LoginStep::Continue(
@@ -102,7 +107,7 @@ pub(crate) async fn start_login(
     ))
 }
 
-/// A page that leads on by itself. No redirect: browsers let a form lead only to where the policy of its page says.
+/// A page that navigates to `url` by itself. An HTTP redirect would not work: browsers apply the page's content security policy to a form's redirects.
 fn render_redirect_page(url: &str, refresh: HeaderValue, title: &str) -> Response {
     let content = html! {
         div.narrow {
@@ -117,7 +122,7 @@ fn render_redirect_page(url: &str, refresh: HeaderValue, title: &str) -> Respons
         .into_response()
 }
 
-/// Addresses of Vault's interface: a provider's, or a bookmark.
+/// Handles a URL of Vault's UI: a provider's authorization endpoint, or a bookmark, which leads to the home page.
 pub(crate) async fn handle_vault_ui_url(
     QueryParams(query): QueryParams,
     mut parts: Parts,
@@ -134,7 +139,7 @@ pub(crate) async fn handle_vault_ui_url(
     .await
 }
 
-/// Sends somebody who is logged in back to a program, which learns by the code who they are.
+/// Sends a logged-in user back to the application with an authorization code.
 async fn authorize(user: ConsoleUser, name: &str, query: &FormParams) -> PageResult {
     let params: Vec<_> = query.iter().collect();
     let path = format!("identity/oidc/provider/{name}/authorize");
@@ -144,17 +149,27 @@ async fn authorize(user: ConsoleUser, name: &str, query: &FormParams) -> PageRes
             .as_str()
             .unwrap_or_default()
     };
+
     if body_field("error") == "max_age_violation" {
         return Err(EarlyResponse::RedirectToLogin(return_url_after_login(
             &user.uri,
         )));
     }
     if !body_field("error_description").is_empty() {
-        let (reason, client_id) = (body_field("error_description"), query.get("client_id"));
+        let reason = body_field("error_description");
+        let client_id = query.get("client_id");
         let content = html! {
             div.narrow {
-                div.head { div { h1 { "Authorization failed" } p { "The application’s request was rejected: " (reason) "." } } }
-                p { "Contact the application’s administrator. Its client ID is " code { (client_id) } "." }
+                div.head {
+                    div {
+                        h1 { "Authorization failed" }
+                        p { "The application’s request was rejected: " (reason) "." }
+                    }
+                }
+                p {
+                    "Contact the application’s administrator. Its client ID is "
+                    code { (client_id) } "."
+                }
             }
         };
         let page = frame::render(
@@ -165,19 +180,21 @@ async fn authorize(user: ConsoleUser, name: &str, query: &FormParams) -> PageRes
         );
         return Ok((StatusCode::BAD_REQUEST, page).into_response());
     }
+
     let response = user.require_success(response)?;
     let body_field = |name| {
         json_field(&response.body, name)
             .as_str()
             .unwrap_or_default()
     };
-    // Only a code says that the address was checked: `help=1` is answered without.
+    // Only a code proves that the redirect URI was checked: a request with `help=1` succeeds without one.
     if body_field("code").is_empty() {
         return Err(user.error_page(&ApiResponse::error(
             400,
             "This is not a valid authorization request.",
         )));
     }
+
     let redirect_uri = query.get("redirect_uri");
     let mut callback_params = vec![("code", body_field("code"))];
     callback_params.extend(query.get_non_empty("state").map(|state| ("state", state)));
@@ -198,7 +215,7 @@ async fn authorize(user: ConsoleUser, name: &str, query: &FormParams) -> PageRes
     ))
 }
 
-/// The browser comes back.
+/// Completes the login when the browser returns from the identity provider.
 pub(crate) async fn handle_callback(
     Path(path): Path<String>,
     QueryParams(query): QueryParams,
@@ -208,7 +225,8 @@ pub(crate) async fn handle_callback(
     if !path.ends_with("/oidc/callback") {
         return Ok(Redirect::temporary("/ui/").into_response());
     }
-    // A plain cookie, which a neighbouring host can set, never leads to a session of HTTPS.
+
+    // A plain HTTP cookie, which a sibling host can set, never leads to an HTTPS session.
     let pending_login = [
         (HTTPS_COOKIE_NAME, "https://"),
         (HTTP_COOKIE_NAME, "http://"),
@@ -227,6 +245,7 @@ pub(crate) async fn handle_callback(
                 .into_response(),
         );
     };
+
     let plaintext = String::from_utf8_lossy(&plaintext).into_owned();
     let (origin, return_url) = plaintext.split_once('\n').unwrap_or_default();
     let params = FormParams::from_pairs(&[("way", "oidc"), ("to", return_url)]);
@@ -239,6 +258,7 @@ pub(crate) async fn handle_callback(
             .filter(|name| query.has(name))
             .map(|name| (name, query.get(name))),
     );
+
     let outcome = if let Some(reason) = query
         .get_non_empty("error_description")
         .or_else(|| query.get_non_empty("error"))
@@ -257,7 +277,8 @@ pub(crate) async fn handle_callback(
             Err(response.error_message())
         }
     };
-    // Which cookie the session gets depends on how the browser reaches this server.
+
+    // The origin at the start of the login determines whether the session gets the HTTP or the HTTPS cookie.
     let mut headers = parts.headers;
     headers.remove(ORIGIN);
     if let Ok(origin) = HeaderValue::from_str(origin) {

@@ -8,23 +8,34 @@ use crate::{
     layout::page::{self, Severity},
 };
 
-/// Whether operators unseal the node that says this seal status.
+/// Whether the node with this seal status needs unseal keys from operators.
 pub(crate) fn is_manual_unseal(status: &Value) -> bool {
     json_field(status, "recovery_seal") == false
 }
 
-/// What a sealed node waits for.
+/// Renders the unseal form, or a notice if the node unseals automatically.
 pub(crate) fn render_unseal_form(status: &Value, error: Option<&str>) -> Markup {
     let is_migrating = json_field(status, "migration") == true;
     if !is_manual_unseal(status) && !is_migrating {
         return html! {
-            p.after { "You cannot log in on a sealed node. If its HSM or other seal is unavailable, the node unseals automatically when that responds again. Other nodes may still be serving requests." }
+            p.after {
+                "You cannot log in on a sealed node. If its HSM or other seal is unavailable, the \
+                 node unseals automatically when that responds again. Other nodes may still be \
+                 serving requests."
+            }
         };
     }
-    let (progress_count, threshold) = (json_field(status, "progress"), json_field(status, "t"));
+    let progress_count = json_field(status, "progress");
+    let threshold = json_field(status, "t");
     html! {
-        p.after { "Unsealing requires " (threshold) " unseal keys. Each key holder can enter a key from their own browser. Use this node’s address, not a load balancer’s." }
-        @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Key rejected. " } (reason) })) }
+        p.after {
+            "Unsealing requires " (threshold)
+            " unseal keys. Each key holder can enter a key from their own browser. Use this node’s \
+             address, not a load balancer’s."
+        }
+        @if let Some(reason) = error {
+            (page::alert(Severity::Error, &html! { b { "Key rejected. " } (reason) }))
+        }
         label.after for="given" { (progress_count) " of " (threshold) " keys entered" }
         progress #given value=(progress_count) max=(threshold) {}
         form.after method="post" action="/ui/unseal" {
@@ -32,10 +43,19 @@ pub(crate) fn render_unseal_form(status: &Value, error: Option<&str>) -> Markup 
                 label for="key" { "Unseal key" }
                 input #key name="key" type="password" required autocomplete="off";
             }
-            @if is_migrating { div.field { label.tick { input type="checkbox" name="migrate" required; span { "Use this key to migrate the seal." } } } }
+            @if is_migrating {
+                div.field {
+                    label.tick {
+                        input type="checkbox" name="migrate" required;
+                        span { "Use this key to migrate the seal." }
+                    }
+                }
+            }
             div.actions {
                 button.button.main { "Submit key" }
-                @if progress_count != 0 { button.button name="reset" formnovalidate { "Reset progress" } }
+                @if progress_count != 0 {
+                    button.button name="reset" formnovalidate { "Reset progress" }
+                }
             }
         }
     }

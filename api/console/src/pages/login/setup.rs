@@ -1,11 +1,9 @@
-//! A new cluster, step by step: the recovery shares are handed out one after the other, and the first administrator is made.
+//! Guided initialization of a cluster: distributes the key shares one at a time, then creates the first administrator.
 //!
 //! Invariants
-//! - The API gives shares and root token out once. Between the steps they are in the page, encrypted by the new cluster's own keys, and
-//!   nowhere on a server.
-//! - A share is shown until its keeper has proved to have a copy, and never again: how far it is stands in the root token's cubbyhole, so
-//!   that going back in the browser shows nothing.
-//! - Whatever goes wrong before the shares are out is said together with what must not be lost.
+//! - The API returns the shares and the root token once. Between steps they are in the page, encrypted with the new cluster's keys, and are not stored on any server.
+//! - A share is shown until its holder has proved to have a copy, and never again. The progress is stored in the root token's cubbyhole, so that going back in the browser reveals nothing.
+//! - An error before the shares are distributed is shown together with what must not be lost.
 
 use std::time::Duration;
 
@@ -32,26 +30,29 @@ use crate::{
 };
 
 const SETUP_STATE_AAD: &[u8] = b"strongroom-console-setup/1";
-/// How long a new cluster may take until it can be used.
+/// How long a new cluster may take to become usable.
 const CLUSTER_READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How far it is, in the root token's cubbyhole.
+/// Stores the number of confirmed shares, in the root token's cubbyhole.
 const PROGRESS_PATH: &str = "cubbyhole/console/setup";
-/// Characters that prove a copy.
+/// The number of a share's last characters that its holder types to prove having a copy.
 const CONFIRMATION_CHARS: usize = 6;
-/// A session after it, milliseconds.
+/// The lifetime of the first administrator's session.
 const FIRST_SESSION_MS: u64 = 12 * 3_600_000;
-const ADMINISTRATOR_POLICY: &str = "# Grants all capabilities on all paths. Use this policy instead of a root token.\npath \"*\" {\n  capabilities = [\"create\", \"read\", \"update\", \"patch\", \"delete\", \"list\", \"sudo\"]\n}\n";
+const ADMINISTRATOR_POLICY: &str = "# Grants all capabilities on all paths. Use this policy \
+                                    instead of a root token.\n\
+                                    path \"*\" {\n  capabilities = [\"create\", \"read\", \
+                                    \"update\", \"patch\", \"delete\", \"list\", \"sudo\"]\n}\n";
 
-/// What is carried from step to step.
+/// The state that each page carries, encrypted, to the next step.
 struct SetupProgress {
-    /// Who keeps which share.
+    /// The holder of each share.
     key_holders: Vec<String>,
     shares: Vec<Zeroizing<String>>,
     threshold: usize,
     root_token: Zeroizing<String>,
-    /// The shares are unseal keys.
+    /// Whether the shares are unseal keys, not recovery keys.
     is_manual_unseal: bool,
-    /// Shares that are stored.
+    /// The number of shares that their holders have confirmed.
     confirmed_shares: usize,
 }
 
@@ -65,7 +66,7 @@ pub(crate) async fn show_setup(parts: Parts) -> PageResult {
     Ok(render_init_page(&*api, None).await.into_response())
 }
 
-/// The page of a node that belongs to no cluster.
+/// Renders the page of an uninitialized node.
 pub(crate) async fn render_init_page(
     api: &dyn ConsoleApi,
     error: Option<(&str, &FormParams)>,
@@ -79,23 +80,45 @@ pub(crate) async fn render_init_page(
     };
     let content = html! {
         div.narrow {
-            div.head { div {
-                h1 { "This node is not initialized" }
-                p { "Initialize a new cluster on one node only. Other nodes join it automatically if they have retry_join configured." }
-            } }
+            div.head {
+                div {
+                    h1 { "This node is not initialized" }
+                    p {
+                        "Initialize a new cluster on one node only. Other nodes join it \
+                         automatically if they have retry_join configured."
+                    }
+                }
+            }
             (page::warnings(&status))
-            @if let Some((reason, _)) = error { (page::alert(Severity::Error, &html! { b { "Initialization failed. " } (reason) })) }
+            @if let Some((reason, _)) = error {
+                (page::alert(Severity::Error, &html! { b { "Initialization failed. " } (reason) }))
+            }
             form.after method="post" action="/ui/setup" {
                 div.field {
                     label for="keepers" { "Holders of the " (name) }
-                    textarea #keepers name="keepers" rows="5" required aria-describedby="keepers-hint" { "\n" (value_or_default("keepers", "Security lead\nHead of platform\nInternal auditor\nHead of IT\nCompany secretary")) }
-                    p.hint #keepers-hint { "One name per line. Each holder must be present to receive a key share. " (purpose) }
+                    textarea #keepers name="keepers" rows="5" required
+                        aria-describedby="keepers-hint"
+                    {
+                        "\n"
+                        (value_or_default(
+                            "keepers",
+                            "Security lead\nHead of platform\nInternal auditor\nHead of IT\n\
+                             Company secretary",
+                        ))
+                    }
+                    p.hint #keepers-hint {
+                        "One name per line. Each holder must be present to receive a key share. "
+                        (purpose)
+                    }
                 }
                 div.field {
                     label for="threshold" { "Key threshold: how many shares are required" }
-                    input.short #threshold name="threshold" inputmode="numeric" required value=(value_or_default("threshold", "3"));
+                    input.short #threshold name="threshold" inputmode="numeric" required
+                        value=(value_or_default("threshold", "3"));
                 }
-                div.actions { button.button.main name="do" value="init" { "Initialize the cluster" } }
+                div.actions {
+                    button.button.main name="do" value="init" { "Initialize the cluster" }
+                }
             }
         }
     };
@@ -107,21 +130,24 @@ fn share_name_and_purpose(manual_unseal: bool) -> (&'static str, &'static str) {
     match manual_unseal {
         true => (
             "unseal keys",
-            "Every node needs the unseal keys each time it starts. If fewer than the threshold remain, the data cannot be recovered.",
+            "Every node needs the unseal keys each time it starts. If fewer than the threshold \
+             remain, the data cannot be recovered.",
         ),
         false => (
             "recovery keys",
-            "Nodes auto-unseal without the recovery keys. They authorize operations such as generating a new root token.",
+            "Nodes auto-unseal without the recovery keys. They authorize operations such as \
+             generating a new root token.",
         ),
     }
 }
 
-/// Each step.
+/// Handles the form of any step.
 pub(crate) async fn submit_step(parts: Parts, FormBody(form): FormBody) -> PageResult {
     let api = root_namespace_api(&parts)?;
     if form.get("do") == "init" {
         return initialize_cluster(&*api, &form).await;
     }
+
     let progress = SetupProgress::decrypt(&*api, form.get("progress"));
     let Some(mut progress) = progress else {
         let text =
@@ -135,6 +161,7 @@ pub(crate) async fn submit_step(parts: Parts, FormBody(form): FormBody) -> PageR
     if form.get("do") == "admin" && progress.confirmed_shares >= progress.shares.len() {
         return create_administrator(&*api, &parts, &progress, &form).await;
     }
+
     let share = progress
         .shares
         .get(progress.confirmed_shares)
@@ -149,6 +176,7 @@ pub(crate) async fn submit_step(parts: Parts, FormBody(form): FormBody) -> PageR
         let reason = "These are not the last characters of this share. Check your copy.";
         return Ok(progress.render(&*api, Some(reason)).into_response());
     }
+
     progress.confirmed_shares += 1;
     let body = json!({ "done": progress.confirmed_shares });
     let response = calls::send(
@@ -176,6 +204,7 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
         .filter(|name| !name.is_empty());
     let key_holders: Vec<String> = key_holders.map(str::to_owned).collect();
     let threshold: usize = form.get("threshold").trim().parse().unwrap_or_default();
+
     let status = calls::send_without_body(api, None, ApiMethod::Get, "sys/seal-status").await;
     let manual_unseal = is_manual_unseal(&status.body);
     let body = match manual_unseal {
@@ -190,6 +219,7 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
                 .into_response(),
         );
     }
+
     let shares = json_strings(json_field(
         &response.body,
         if manual_unseal {
@@ -213,10 +243,11 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
             .into(),
         confirmed_shares: 0,
     };
-    // The new cluster opens its keys, and elects its only node.
+
+    // Wait until the new cluster is unsealed and has elected its only node.
     let initial_progress = json!({ "done": 0 });
     let ready = async {
-        // Should one be refused, the node stays sealed, and all keys are shown below.
+        // If a key is rejected, the node stays sealed, and all keys are shown after the timeout.
         for key in shares
             .iter()
             .take(if manual_unseal { threshold } else { 0 })
@@ -245,6 +276,7 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
+
     if tokio::time::timeout(CLUSTER_READY_TIMEOUT, ready)
         .await
         .is_err()
@@ -254,17 +286,31 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
     Ok(progress.render(api, None).into_response())
 }
 
-/// The cluster is made and cannot be used yet: nothing may be lost.
+/// Shows all keys at once, so that none is lost if the cluster is initialized but not usable yet.
 fn render_all_keys(response: &ApiResponse, shares: &[&str]) -> Markup {
     let content = html! {
         div.narrow {
-            div.head { div {
-                h1 { "Save these keys now" }
-                p { "The cluster is initialized but is not responding yet. The keys and the root token are shown only once." }
-            } }
+            div.head {
+                div {
+                    h1 { "Save these keys now" }
+                    p {
+                        "The cluster is initialized but is not responding yet. The keys and the \
+                         root token are shown only once."
+                    }
+                }
+            }
             dl.values {
-                @for (index, share) in shares.iter().enumerate() { dt { "Key " (index + 1) } dd { (page::masked_value(&format!("key {}", index + 1), share)) } }
-                dt { "Root token" } dd { (page::masked_value("root token", json_field(&response.body, "root_token").as_str().unwrap_or_default())) }
+                @for (index, share) in shares.iter().enumerate() {
+                    dt { "Key " (index + 1) }
+                    dd { (page::masked_value(&format!("key {}", index + 1), share)) }
+                }
+                dt { "Root token" }
+                dd {
+                    (page::masked_value(
+                        "root token",
+                        json_field(&response.body, "root_token").as_str().unwrap_or_default(),
+                    ))
+                }
             }
         }
     };
@@ -274,7 +320,14 @@ fn render_all_keys(response: &ApiResponse, shares: &[&str]) -> Markup {
 impl SetupProgress {
     fn encrypt(&self, api: &dyn ConsoleApi) -> Option<String> {
         let shares: Vec<&str> = self.shares.iter().map(|share| share.as_str()).collect();
-        let plaintext = json!({ "keepers": self.key_holders, "shares": shares, "threshold": self.threshold, "token": *self.root_token, "done": self.confirmed_shares, "by_hand": self.is_manual_unseal });
+        let plaintext = json!({
+            "keepers": self.key_holders,
+            "shares": shares,
+            "threshold": self.threshold,
+            "token": *self.root_token,
+            "done": self.confirmed_shares,
+            "by_hand": self.is_manual_unseal,
+        });
         let plaintext = Zeroizing::new(plaintext.to_string().into_bytes());
         session::encrypt_value(api, SETUP_STATE_AAD, &session::generate_salt()?, plaintext)
     }
@@ -302,7 +355,7 @@ impl SetupProgress {
         })
     }
 
-    /// Whether nobody has gone further from here.
+    /// Whether this is the latest step, and not an earlier page that was submitted again.
     async fn is_current(&self, api: &dyn ConsoleApi) -> Result<bool, EarlyResponse> {
         let response =
             calls::send_without_body(api, Some(&self.root_token), ApiMethod::Get, PROGRESS_PATH)
@@ -336,6 +389,7 @@ impl SetupProgress {
                 ),
             )
         };
+
         let steps = [
             ("Cluster", "Initialized".to_owned(), true),
             (
@@ -346,16 +400,26 @@ impl SetupProgress {
             ("First administrator", "Not created yet".to_owned(), false),
         ];
         let current = if all_confirmed { 2 } else { 1 };
+
         let content = html! {
             div.narrow {
                 div.head { div { h1 { (title) } p { (text) } } }
                 ol.steps {
                     @for (index, (name, note, done)) in steps.iter().enumerate() {
-                        li class=[done.then_some("done")] aria-current=[(index == current).then_some("step")] { b { (name) } (note) }
+                        li class=[done.then_some("done")]
+                            aria-current=[(index == current).then_some("step")]
+                        {
+                            b { (name) }
+                            (note)
+                        }
                     }
                 }
                 @if let Some(reason) = error { (page::alert(Severity::Error, &html! { (reason) })) }
-                @if all_confirmed { (render_administrator_form(&self.encrypt(api).unwrap_or_default())) } @else { (self.render_share_distribution(api)) }
+                @if all_confirmed {
+                    (render_administrator_form(&self.encrypt(api).unwrap_or_default()))
+                } @else {
+                    (self.render_share_distribution(api))
+                }
             }
         };
         page::unauthenticated_page("Initialize", "initializing", &content)
@@ -365,7 +429,11 @@ impl SetupProgress {
         let name = |index: usize| self.key_holders.get(index).map_or("", String::as_str);
         let ciphertext = self.encrypt(api).unwrap_or_default();
         html! {
-            (page::alert(Severity::Warning, &html! { b { "Each share is shown once." } " Only its holder should see the screen. If you lose this page before the last step, start again with an empty data directory: the cluster holds no secrets yet." }))
+            (page::alert(Severity::Warning, &html! {
+                b { "Each share is shown once." }
+                " Only its holder should see the screen. If you lose this page before the last \
+                 step, start again with an empty data directory: the cluster holds no secrets yet."
+            }))
             ol.shares.after {
                 @for (index, share) in self.shares.iter().enumerate() {
                     @if index == self.confirmed_shares {
@@ -374,22 +442,50 @@ impl SetupProgress {
                             form method="post" action="/ui/setup" {
                                 input type="hidden" name="progress" value=(ciphertext);
                                 details.cover.after {
-                                    summary { span.if-shut { "Show" } span.if-open { "Hide" } span.unseen { " share " (index + 1) } }
+                                    summary {
+                                        span.if-shut { "Show" }
+                                        span.if-open { "Hide" }
+                                        span.unseen { " share " (index + 1) }
+                                    }
                                     code { (share.as_str()) }
                                 }
-                                p.hint.after { "Write it down or store it in your own password manager. Do not put it in chat, email or a shared folder." }
-                                div.field {
-                                    label for="end" { "Type the last " (CONFIRMATION_CHARS) " characters from your copy" }
-                                    input.path.short #end name="end" required minlength=(CONFIRMATION_CHARS) maxlength=(CONFIRMATION_CHARS) autocomplete="off" autocapitalize="none" spellcheck="false";
+                                p.hint.after {
+                                    "Write it down or store it in your own password manager. Do \
+                                     not put it in chat, email or a shared folder."
                                 }
-                                div.field { label.tick { input type="checkbox" name="stored" required; " " span { "I stored this share where only I can access it." } } }
-                                div.actions { button.button.main name="do" value="stored" { "Confirm share " (index + 1) " and hide it permanently" } }
+                                div.field {
+                                    label for="end" {
+                                        "Type the last " (CONFIRMATION_CHARS)
+                                        " characters from your copy"
+                                    }
+                                    input.path.short #end name="end" required
+                                        minlength=(CONFIRMATION_CHARS)
+                                        maxlength=(CONFIRMATION_CHARS) autocomplete="off"
+                                        autocapitalize="none" spellcheck="false";
+                                }
+                                div.field {
+                                    label.tick {
+                                        input type="checkbox" name="stored" required;
+                                        " "
+                                        span { "I stored this share where only I can access it." }
+                                    }
+                                }
+                                div.actions {
+                                    button.button.main name="do" value="stored" {
+                                        "Confirm share " (index + 1) " and hide it permanently"
+                                    }
+                                }
                             }
                         }
                     } @else {
                         li {
-                            b { "Share " (index + 1) } span { (name(index)) }
-                            @if index < self.confirmed_shares { span.sound { "Stored" } } @else { span.soft { "Pending" } }
+                            b { "Share " (index + 1) }
+                            span { (name(index)) }
+                            @if index < self.confirmed_shares {
+                                span.sound { "Stored" }
+                            } @else {
+                                span.soft { "Pending" }
+                            }
                         }
                     }
                 }
@@ -404,14 +500,18 @@ fn render_administrator_form(progress: &str) -> Markup {
             input type="hidden" name="progress" value=(progress);
             div.field {
                 label for="name" { "Username" }
-                input #name name="name" required autocomplete="username" autocapitalize="none" spellcheck="false";
+                input #name name="name" required autocomplete="username" autocapitalize="none"
+                    spellcheck="false";
             }
             div.field {
                 label for="password" { "Password" }
-                input #password name="password" type="password" required minlength="12" autocomplete="new-password" aria-describedby="password-hint";
+                input #password name="password" type="password" required minlength="12"
+                    autocomplete="new-password" aria-describedby="password-hint";
                 p.hint #password-hint { "At least 12 characters." }
             }
-            div.actions { button.button.main name="do" value="admin" { "Create administrator and log in" } }
+            div.actions {
+                button.button.main name="do" value="admin" { "Create administrator and log in" }
+            }
         }
     }
 }
@@ -422,11 +522,13 @@ async fn create_administrator(
     progress: &SetupProgress,
     form: &FormParams,
 ) -> PageResult {
-    let (name, password) = (form.get("name").trim(), form.get("password"));
+    let name = form.get("name").trim();
+    let password = form.get("password");
     if name.is_empty() || name.contains('/') || password.chars().count() < 12 {
         let reason = "Enter a username without a slash and a password of at least 12 characters.";
         return Ok(progress.render(api, Some(reason)).into_response());
     }
+
     let root_token = Some(progress.root_token.as_str());
     let user = json!({ "password": password, "token_policies": ["administrator"] });
     for (path, body) in [
@@ -436,12 +538,16 @@ async fn create_administrator(
         ),
         (
             "sys/auth/userpass",
-            json!({ "type": "userpass", "description": "Users", "config": { "listing_visibility": "unauth" } }),
+            json!({
+                "type": "userpass",
+                "description": "Users",
+                "config": { "listing_visibility": "unauth" },
+            }),
         ),
         (&format!("auth/userpass/users/{name}"), user),
     ] {
         let response = calls::send(api, root_token, ApiMethod::Post, path, Some(&body)).await;
-        // It is there from an attempt before.
+        // An earlier attempt may have enabled the auth method.
         let is_already_enabled =
             path == "sys/auth/userpass" && response.error_message().contains("already in use");
         if !response.is_ok() && !is_already_enabled {
@@ -450,6 +556,7 @@ async fn create_administrator(
                 .into_response());
         }
     }
+
     let path = format!("auth/userpass/login/{name}");
     let response = calls::send(
         api,
@@ -462,15 +569,10 @@ async fn create_administrator(
     let admin_token = json_field(json_field(&response.body, "auth"), "client_token")
         .as_str()
         .unwrap_or_default();
-    let session = ConsoleSession::new(
-        admin_token,
-        SessionKind::OwnToken,
-        api.now_ms() + FIRST_SESSION_MS,
-    )
-    .filter(|_| !admin_token.is_empty());
-    let session = match session {
-        Some(session) => lifecycle::store(api, session).await,
-        None => Err(response.error_message()),
+    let expires_at_ms = api.now_ms() + FIRST_SESSION_MS;
+    let session = match ConsoleSession::new(admin_token, SessionKind::OwnToken, expires_at_ms) {
+        Some(session) if !admin_token.is_empty() => lifecycle::store(api, session).await,
+        Some(_) | None => Err(response.error_message()),
     };
     let cookie = session.and_then(|session| {
         session
@@ -481,7 +583,8 @@ async fn create_administrator(
         Ok(cookie) => cookie,
         Err(reason) => return Ok(progress.render(api, Some(&reason)).into_response()),
     };
-    // Only now that somebody else can do everything.
+
+    // Revoke the root token only now that the administrator has logged in.
     let revoked =
         calls::send_without_body(api, root_token, ApiMethod::Post, "auth/token/revoke-self").await;
     if !revoked.is_ok() {

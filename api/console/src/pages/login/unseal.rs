@@ -1,4 +1,4 @@
-//! Unsealing by operators' keys, one at a time. A key goes to `sys/unseal` of this node and is kept nowhere here.
+//! Unsealing with operators' keys, one at a time. A key is sent to this node's `sys/unseal`, and the console does not store it.
 
 use axum::response::{IntoResponse as _, Redirect};
 use http::{StatusCode, request::Parts};
@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// Takes a key, or forgets those that were given.
+/// Submits an unseal key, or resets the progress.
 pub(crate) async fn submit_unseal_key(parts: Parts, FormBody(form): FormBody) -> PageResult {
     let api = root_namespace_api(&parts)?;
     let body = match form.has("reset") {

@@ -27,7 +27,7 @@ use crate::{
     },
 };
 
-/// `/ui/`: what there is for who comes.
+/// `/ui/`: redirects to the secrets if there is a session, and to the login page otherwise.
 pub(crate) async fn redirect_home(request: Request) -> PageResult {
     let (parts, _) = request.into_parts();
     let api = namespaced_api(&parts)?;
@@ -38,7 +38,7 @@ pub(crate) async fn redirect_home(request: Request) -> PageResult {
     Ok(Redirect::to(url).into_response())
 }
 
-/// The form.
+/// Shows the login page.
 pub(crate) async fn show_login(QueryParams(query): QueryParams, request: Request) -> PageResult {
     let (parts, _) = request.into_parts();
     let root_api = root_namespace_api(&parts)?;
@@ -47,7 +47,7 @@ pub(crate) async fn show_login(QueryParams(query): QueryParams, request: Request
     Ok(render_login_page(&*api, &query, None).await.into_response())
 }
 
-/// Logs in.
+/// Handles the login form of any auth method.
 pub(crate) async fn log_in(parts: Parts, FormBody(params): FormBody) -> PageResult {
     let root_api = root_namespace_api(&parts)?;
     redirect_on_secondary(&*root_api).await?;
@@ -75,6 +75,7 @@ async fn attempt_login(api: &dyn ConsoleApi, params: &FormParams) -> Result<Logi
             .await
             .map(LoginStep::LoggedIn);
     }
+
     let path = params.get("path").trim().trim_matches('/');
     let (path, body) = match method_type {
         "userpass" | "ldap" => {
@@ -82,7 +83,10 @@ async fn attempt_login(api: &dyn ConsoleApi, params: &FormParams) -> Result<Logi
             (path, json!({ "password": params.get("password") }))
         }
         "approle" => {
-            let fields = json!({ "role_id": params.get("role_id").trim(), "secret_id": params.get("secret_id").trim() });
+            let fields = json!({
+                "role_id": params.get("role_id").trim(),
+                "secret_id": params.get("secret_id").trim(),
+            });
             (format!("auth/{path}/login"), fields)
         }
         "github" => {
@@ -114,6 +118,7 @@ async fn attempt_login(api: &dyn ConsoleApi, params: &FormParams) -> Result<Logi
         "factor" => mfa::build_validate_request(params),
         _ => return Err("The console does not support this auth method.".to_owned()),
     };
+
     let response = calls::send(api, None, ApiMethod::Post, &path, Some(&body)).await;
     if !response.is_ok() {
         return Err(match response.status {

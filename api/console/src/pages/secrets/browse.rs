@@ -1,4 +1,4 @@
-//! A folder: names, what is known of each, and finding by name.
+//! The page of a folder: its entries, their metadata, and search by name.
 
 use std::{
     collections::VecDeque,
@@ -26,11 +26,11 @@ use crate::{
     },
 };
 
-/// Folders that one search looks into, names that it shows, and how long it takes.
+/// The limits of one search: folders listed, results shown, and duration.
 const MAX_SEARCHED_FOLDERS: usize = 300;
 const MAX_SEARCH_RESULTS: usize = 200;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// Names of one folder that are shown.
+/// The maximum number of entries shown for one folder.
 const MAX_ROWS: usize = 1_000;
 
 pub(super) async fn show_folder(
@@ -42,11 +42,14 @@ pub(super) async fn show_folder(
         let target = location.child(name.trim_start_matches('/'));
         return Ok(Redirect::to(&target.url()).into_response());
     }
+
     let detailed_metadata_path = location.api_path("detailed-metadata");
-    let (metadata_path, data_path) = (location.api_path("metadata"), location.api_path("data"));
+    let metadata_path = location.api_path("metadata");
+    let data_path = location.api_path("data");
     let capabilities = user
         .capabilities_at(&[&detailed_metadata_path, &metadata_path, &data_path])
         .await;
+
     let search_term = query.get_non_empty("find");
     let list = match search_term {
         Some(search_term) => render_search_results(
@@ -63,7 +66,7 @@ pub(super) async fn show_folder(
                     &metadata_path
                 })
                 .await;
-            // A folder with very many names is shown without what is known of them.
+            // A folder with too many entries for a detailed listing is shown without metadata.
             let response = if is_detailed && response.status == 400 {
                 user.list(&metadata_path).await
             } else {
@@ -72,6 +75,7 @@ pub(super) async fn show_folder(
             render_listing(user, location, response)?
         }
     };
+
     let may_create = capabilities.allows("create", &data_path);
     let content = html! {
         div.head {
@@ -83,7 +87,9 @@ pub(super) async fn show_folder(
                 form.inline role="search" action=(location.url()) {
                     div {
                         label for="find" { "Search names in this folder and its subfolders" }
-                        input.path #find name="find" type="search" value=(search_term.unwrap_or_default()) autocapitalize="none" spellcheck="false";
+                        input.path #find name="find" type="search"
+                            value=(search_term.unwrap_or_default()) autocapitalize="none"
+                            spellcheck="false";
                     }
                     button.button { "Search" }
                 }
@@ -119,17 +125,23 @@ fn render_sidebar(
             section {
                 h2 { "Secrets engine" }
                 dl.facts {
-                    dt { "Protection" } dd { (frame::render_protection_badge(user, location.mount)) }
-                    dt { "Versioned" } dd { @if location.mount.is_versioned { "Yes" } @else { "No" } }
-                    @if !location.mount.description.is_empty() { dt { "Description" } dd { (location.mount.description) } }
+                    dt { "Protection" }
+                    dd { (frame::render_protection_badge(user, location.mount)) }
+                    dt { "Versioned" }
+                    dd { @if location.mount.is_versioned { "Yes" } @else { "No" } }
+                    @if !location.mount.description.is_empty() {
+                        dt { "Description" } dd { (location.mount.description) }
+                    }
                 }
-                @if location.relative_path.is_empty() && location.mount.mount_type != "cubbyhole" { (endpoints::render_mount_actions(user, &location.mount.path)) }
+                @if location.relative_path.is_empty() && location.mount.mount_type != "cubbyhole" {
+                    (endpoints::render_mount_actions(user, &location.mount.path))
+                }
             }
         }
     }
 }
 
-/// The names in the folder, or why there are none.
+/// Renders the folder's entries, or why there are none.
 fn render_listing(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -140,6 +152,7 @@ fn render_listing(
         404 => return Ok(html! { p { "No secrets in this folder." } }),
         _ => {}
     }
+
     let response = user.require_success(response)?;
     let key_info = response.field("key_info");
     let (folders, secrets): (Vec<_>, Vec<_>) = response
@@ -152,20 +165,31 @@ fn render_listing(
         text::pluralize(secrets.len(), "secret", "secrets")
     );
     let is_detailed = key_info.is_object();
+
     Ok(html! {
         table {
             caption.unseen { "Folders and secrets in " (location.full_path()) }
-            thead { tr {
-                th scope="col" { "Name" }
-                @if is_detailed { th.wide scope="col" { "Owner" } th.num scope="col" { "Version" } th.num scope="col" { "Updated" } }
-            } }
+            thead {
+                tr {
+                    th scope="col" { "Name" }
+                    @if is_detailed {
+                        th.wide scope="col" { "Owner" }
+                        th.num scope="col" { "Version" }
+                        th.num scope="col" { "Updated" }
+                    }
+                }
+            }
             tbody {
-                @for name in folders.iter().chain(&secrets).take(MAX_ROWS) { (render_row(location, name, is_detailed.then(|| json_field(key_info, name)))) }
+                @for name in folders.iter().chain(&secrets).take(MAX_ROWS) {
+                    (render_row(location, name, is_detailed.then(|| json_field(key_info, name))))
+                }
             }
         }
         p.soft.small.after {
             (summary)
-            @if folders.len() + secrets.len() > MAX_ROWS { ". The first " (MAX_ROWS) " are shown. Use the search to find the others." }
+            @if folders.len() + secrets.len() > MAX_ROWS {
+                ". The first " (MAX_ROWS) " are shown. Use the search to find the others."
+            }
         }
     })
 }
@@ -175,16 +199,26 @@ fn render_row(location: &SecretLocation<'_>, name: &str, key_info: Option<&Value
         tr {
             td.path { a href=(location.child(name).url()) { (name) } }
             @if let Some(key_info) = key_info {
-                @let owner = json_field(json_field(key_info, "custom_metadata"), "owner").as_str().unwrap_or_default();
+                @let owner = json_field(json_field(key_info, "custom_metadata"), "owner")
+                    .as_str()
+                    .unwrap_or_default();
                 td.wide { (owner) }
-                td.num { @if let Some(version) = json_field(key_info, "current_version").as_u64() { (version) } }
-                td.num { @if let Some(time) = json_field(key_info, "updated_time").as_str() { (text::render_time(time)) } }
+                td.num {
+                    @if let Some(version) = json_field(key_info, "current_version").as_u64() {
+                        (version)
+                    }
+                }
+                td.num {
+                    @if let Some(time) = json_field(key_info, "updated_time").as_str() {
+                        (text::render_time(time))
+                    }
+                }
             }
         }
     }
 }
 
-/// For who may read something here, and not list.
+/// The form for a user who may read secrets in the folder, but not list it.
 fn render_open_by_name_form(location: &SecretLocation<'_>) -> Markup {
     html! {
         p { "Your policies do not allow listing this folder. You can open a secret by name." }
@@ -198,14 +232,14 @@ fn render_open_by_name_form(location: &SecretLocation<'_>) -> Markup {
     }
 }
 
-/// What a search has found, and whether it saw everything.
+/// The matches of a search, and whether it covered all folders.
 struct SecretSearchResults {
-    /// Names with their addresses.
+    /// The name and URL of each match.
     matches: Vec<(String, String)>,
     is_complete: bool,
 }
 
-/// Looks into this folder and those below, nearest first, as far as the user may list them.
+/// Searches this folder and its subfolders breadth-first, as far as the user may list them.
 async fn search_names(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -219,6 +253,7 @@ async fn search_names(
         is_complete: true,
     };
     let mut searched_folders = 0;
+
     while let Some(folder) = folders.pop_front() {
         searched_folders += 1;
         if searched_folders > MAX_SEARCHED_FOLDERS
@@ -228,6 +263,7 @@ async fn search_names(
             results.is_complete = false;
             break;
         }
+
         let subfolder = if folder.is_empty() {
             location.child("")
         } else {
@@ -251,6 +287,7 @@ async fn search_names(
             }
         }
     }
+
     results.is_complete &= results.matches.len() <= MAX_SEARCH_RESULTS;
     results.matches.truncate(MAX_SEARCH_RESULTS);
     results
@@ -258,15 +295,27 @@ async fn search_names(
 
 fn render_search_results(results: &SecretSearchResults, search_term: &str) -> Markup {
     html! {
-        h2 { (text::pluralize(results.matches.len(), "result", "results")) " for “" (search_term) "”" }
+        h2 {
+            (text::pluralize(results.matches.len(), "result", "results")) " for “" (search_term) "”"
+        }
         @if !results.matches.is_empty() {
             table {
                 caption.unseen { "Search results" }
                 thead { tr { th scope="col" { "Name" } } }
-                tbody { @for (name, url) in &results.matches { tr { td.path { a href=(url) { (name) } } } } }
+                tbody {
+                    @for (name, url) in &results.matches {
+                        tr { td.path { a href=(url) { (name) } } }
+                    }
+                }
             }
         }
-        @if !results.is_complete { p.after { "The results may be incomplete because the search stopped early. Search from a subfolder." } }
-        @else if results.matches.is_empty() { p { "No match in the folders that you can list." } }
+        @if !results.is_complete {
+            p.after {
+                "The results may be incomplete because the search stopped early. Search from a \
+                 subfolder."
+            }
+        } @else if results.matches.is_empty() {
+            p { "No match in the folders that you can list." }
+        }
     }
 }

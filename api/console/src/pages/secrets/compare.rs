@@ -1,4 +1,4 @@
-//! Two versions side by side. What differs is said at once; the values are shown when they are asked for.
+//! Compares two versions side by side. The page says which keys differ; values are shown only on request.
 
 use std::collections::BTreeSet;
 
@@ -22,16 +22,17 @@ pub(super) async fn compare_versions(
     query: &FormParams,
 ) -> PageResult {
     let parse_version = |text: &str| text.parse::<u64>().unwrap_or_default();
-    let (first, second) = (
-        parse_version(other_version),
-        parse_version(query.get("version")),
-    );
-    let (old, new) = (first.min(second), first.max(second));
+    let first = parse_version(other_version);
+    let second = parse_version(query.get("version"));
+    let old = first.min(second);
+    let new = first.max(second);
     let before = read::read_values_or_error_page(user, location, old).await?;
     let after = read::read_values_or_error_page(user, location, new).await?;
     let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
+
     let revealed_keys: Vec<&str> = query.get_all("show").collect();
-    let (old_text, new_text) = (old.to_string(), new.to_string());
+    let old_text = old.to_string();
+    let new_text = new.to_string();
     let reveal_url = |name: &str| {
         let mut query = vec![("compare", old_text.as_str()), ("version", &new_text)];
         query.extend(revealed_keys.iter().map(|name| ("show", *name)));
@@ -42,34 +43,56 @@ pub(super) async fn compare_versions(
         html! {
             @match value {
                 None => span.soft { "not set" },
-                Some(value) if revealed_keys.contains(&name) => (render_revealed_value(&format!("{name} in version {version}"), value)),
-                Some(_) => div.cover { a.ask href=(reveal_url(name)) { "Show" span.unseen { " " (name) " in both versions" } } },
+                Some(value) if revealed_keys.contains(&name) => {
+                    (render_revealed_value(&format!("{name} in version {version}"), value))
+                }
+                Some(_) => {
+                    div.cover {
+                        a.ask href=(reveal_url(name)) {
+                            "Show" span.unseen { " " (name) " in both versions" }
+                        }
+                    }
+                }
             }
         }
     };
+
     let content = html! {
         div.head {
             div {
                 (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
-                p.soft { "Version " (old) " compared with version " (new) ". " a href=(location.url()) { "Back to the secret" } }
+                p.soft {
+                    "Version " (old) " compared with version " (new) ". "
+                    a href=(location.url()) { "Back to the secret" }
+                }
             }
         }
         div.scroll tabindex="0" role="region" aria-label="Version comparison" {
             table.compare {
                 caption.unseen { "Values of both versions" }
-                thead { tr { th scope="col" { "Key" } th scope="col" { "Version " (old) } th scope="col" { "Version " (new) } } }
+                thead {
+                    tr {
+                        th scope="col" { "Key" }
+                        th scope="col" { "Version " (old) }
+                        th scope="col" { "Version " (new) }
+                    }
+                }
                 tbody {
                     @for name in names {
                         @let (old_value, new_value) = (before.get(name), after.get(name));
                         tr {
                             th.path scope="row" {
                                 (name)
-                                span.small { @match (old_value, new_value) {
-                                    (None, _) => b.sound { "added" },
-                                    (_, None) => b.act { "removed" },
-                                    (old_value, new_value) if old_value == new_value => span.soft { "unchanged" },
-                                    _ => b.look { "changed" },
-                                } }
+                                span.small {
+                                    @match (old_value, new_value) {
+                                        (None, _) => b.sound { "added" },
+                                        (_, None) => b.act { "removed" },
+                                        (old_value, new_value) if old_value == new_value => {
+                                            span.soft { "unchanged" }
+                                        }
+                                        _ => b.look { "changed" },
+                                    }
+                                }
                             }
                             td { (cell(name, old_value, old)) }
                             td { (cell(name, new_value, new)) }

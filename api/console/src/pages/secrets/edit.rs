@@ -1,9 +1,8 @@
-//! Forms that write: a new secret, its fields, its JSON.
+//! The forms that create a secret, or edit it by key or as JSON.
 //!
 //! Invariants
-//! - The fields' form holds no value of the stored secret: what is left empty stays as it is. The JSON form shows them all, as it says.
-//! - Who saves says which version they have seen, by number and creation time. If another one was written meanwhile, nothing is, and what was typed is shown again.
-//!   Without versions, the form carries a baseline instead: of each key, or of the whole JSON.
+//! - The form for keys contains no stored value: a value that is left empty stays unchanged. The JSON form shows all values, and says so.
+//! - A form names the version that it was loaded with, by number and creation time. If another version was written in the meantime, nothing is saved and the input is shown again. Without versions, the form carries a baseline instead: of each key, or of the whole JSON.
 
 use maud::{Markup, html};
 use serde_json::{Map, Value};
@@ -23,23 +22,22 @@ use crate::{
 /// The name of the JSON form's only value in its baseline.
 pub(super) const JSON_BASELINE_KEY: &str = "data";
 
-/// What somebody has typed.
+/// The user's input in one of these forms.
 #[derive(Default)]
 pub(super) struct SecretDraft {
-    /// Of a new secret.
+    /// The name of a new secret.
     pub(super) name: String,
-    /// Fields that there are: name, new value, whether it is to go.
+    /// The existing keys: name, new value, and whether the key is to be removed.
     pub(super) existing_entries: Vec<(String, String, bool)>,
-    /// New fields.
+    /// The name and value of each new key.
     pub(super) new_entries: Vec<(String, String)>,
     /// The data of a new secret, if it is entered as JSON.
     pub(super) json: Option<String>,
-    /// The version that was seen; `None`: nobody knows.
+    /// The version that the form was loaded with; `None` if it is unknown.
     pub(super) cas: Option<u64>,
 }
 
 impl SecretDraft {
-    /// As the form sends it.
     pub(super) fn from_form(form: &FormParams) -> Self {
         let removed: Vec<&str> = form.get_all("remove").collect();
         let existing_entries = form.get_all("old").zip(form.get_all("value"));
@@ -57,7 +55,7 @@ impl SecretDraft {
         }
     }
 
-    /// What is to change: null stands for a field that goes.
+    /// The changed keys. Null removes a key.
     pub(super) fn changes(&self) -> Map<String, Value> {
         let existing_entries = self
             .existing_entries
@@ -73,7 +71,7 @@ impl SecretDraft {
     }
 }
 
-/// The form for something new in a folder.
+/// Shows the form for a new secret in a folder.
 pub(super) async fn show_create_form(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -84,23 +82,37 @@ pub(super) async fn show_create_form(
     let is_json = draft.json.is_some();
     let content = html! {
         div.head { (page::breadcrumb(&ancestor_links_for_new_secret(location), "New secret")) }
-        (page::tabs("Enter as", &[("Keys and values", &link(""), !is_json), ("JSON", &link("json"), is_json)]))
+        (page::tabs(
+            "Enter as",
+            &[("Keys and values", &link(""), !is_json), ("JSON", &link("json"), is_json)],
+        ))
         (render_save_error(error))
         form method="post" action=(location.url()) {
             div.field {
                 label for="secret" { "Name" }
-                input.path #secret name="secret" required value=(draft.name) autocapitalize="none" spellcheck="false" aria-describedby="secret-hint";
-                p.hint #secret-hint { "In " (location.full_path()) @if !location.relative_path.is_empty() { "/" } ". Use slashes to create folders." }
+                input.path #secret name="secret" required value=(draft.name) autocapitalize="none"
+                    spellcheck="false" aria-describedby="secret-hint";
+                p.hint #secret-hint {
+                    "In " (location.full_path())
+                    @if !location.relative_path.is_empty() { "/" }
+                    ". Use slashes to create folders."
+                }
             }
             @if let Some(text) = &draft.json {
                 div.field {
                     label for="json" { "Secret data (not masked)" }
-                    textarea #json name="json" rows="14" spellcheck="false" wrap="off" { "\n" (text) }
+                    textarea #json name="json" rows="14" spellcheck="false" wrap="off" {
+                        "\n" (text)
+                    }
                 }
-            } @else { (render_entry_table(draft, true)) }
+            } @else {
+                (render_entry_table(draft, true))
+            }
             div.actions.after {
                 button.button.main name="do" value="create" { "Save" }
-                @if !is_json { button.button name="do" value="more-new" formnovalidate { "Add a key" } }
+                @if !is_json {
+                    button.button name="do" value="more-new" formnovalidate { "Add a key" }
+                }
                 a.button href=(location.url()) { "Cancel" }
             }
         }
@@ -115,10 +127,14 @@ fn ancestor_links_for_new_secret(location: &SecretLocation<'_>) -> Vec<(String, 
 }
 
 pub(super) fn render_save_error(error: Option<&str>) -> Markup {
-    html! { @if let Some(reason) = error { (page::alert(Severity::Error, &html! { b { "Not saved. " } (reason) })) } }
+    html! {
+        @if let Some(reason) = error {
+            (page::alert(Severity::Error, &html! { b { "Not saved. " } (reason) }))
+        }
+    }
 }
 
-/// The table of fields. There is always an empty row for one more.
+/// Renders the table of keys. It always ends with an empty row for a new key.
 fn render_entry_table(draft: &SecretDraft, is_new: bool) -> Markup {
     let empty = (String::new(), String::new());
     let has_empty_row = draft
@@ -132,19 +148,45 @@ fn render_entry_table(draft: &SecretDraft, is_new: bool) -> Markup {
     html! {
         table.edit.after {
             caption.unseen { "Keys and values" }
-            thead { tr { th scope="col" { "Key" } th scope="col" { @if is_new { "Value" } @else { "New value" } } th scope="col" { span.unseen { "Remove" } } } }
+            thead {
+                tr {
+                    th scope="col" { "Key" }
+                    th scope="col" { @if is_new { "Value" } @else { "New value" } }
+                    th scope="col" { span.unseen { "Remove" } }
+                }
+            }
             tbody {
                 @for (name, value, removed) in &draft.existing_entries {
                     tr {
-                        td { input type="hidden" name="old" value=(name); span.path.fixed { (name) } }
-                        td { (render_masked_textarea("value", value, "unchanged", &format!("New value of {name}"))) }
-                        td { label.tick { input type="checkbox" name="remove" value=(name) checked[*removed]; " Remove" span.unseen { " " (name) } } }
+                        td {
+                            input type="hidden" name="old" value=(name);
+                            span.path.fixed { (name) }
+                        }
+                        td {
+                            (render_masked_textarea(
+                                "value",
+                                value,
+                                "unchanged",
+                                &format!("New value of {name}"),
+                            ))
+                        }
+                        td {
+                            label.tick {
+                                input type="checkbox" name="remove" value=(name) checked[*removed];
+                                " Remove" span.unseen { " " (name) }
+                            }
+                        }
                     }
                 }
                 @for (name, value) in new_entries {
                     tr {
-                        td { input.path name="name" value=(name) aria-label="New key" placeholder="key" autocapitalize="none" spellcheck="false"; }
-                        td { (render_masked_textarea("text", value, "value", "Value of the new key")) }
+                        td {
+                            input.path name="name" value=(name) aria-label="New key"
+                                placeholder="key" autocapitalize="none" spellcheck="false";
+                        }
+                        td {
+                            (render_masked_textarea("text", value, "value", "Value of the new key"))
+                        }
                         td {}
                     }
                 }
@@ -154,8 +196,14 @@ fn render_entry_table(draft: &SecretDraft, is_new: bool) -> Markup {
 }
 
 fn render_masked_textarea(name: &str, value: &str, placeholder: &str, label: &str) -> Markup {
-    // A browser drops the first line break of a text.
-    html! { textarea.covered name=(name) rows="1" autocomplete="off" spellcheck="false" placeholder=(placeholder) aria-label=(label) { "\n" (value) } }
+    // A browser drops a line break at the start of a textarea, so one is added.
+    html! {
+        textarea.covered name=(name) rows="1" autocomplete="off" spellcheck="false"
+            placeholder=(placeholder) aria-label=(label)
+        {
+            "\n" (value)
+        }
+    }
 }
 
 /// `?edit=fields` or `?edit=json`.
@@ -171,11 +219,13 @@ pub(super) async fn show_edit_form(
     let (cas, created_time) = current.unzip();
     let created_time = created_time.unwrap_or_default();
     let permissions = SecretPermissions::load(user, location).await;
-    // There may be nothing yet, or nothing any more.
+
+    // The secret may not exist yet, or may have been deleted.
     let values = async |version| match read::read_values(user, location, version).await {
         Err(response) if response.status == 404 => Ok(Map::new()),
         values => values.map_err(|response| user.error_page(&response)),
     };
+
     if editor == "json" {
         let version = query.get("version").parse().unwrap_or_default();
         let values = if permissions.read {
@@ -186,10 +236,13 @@ pub(super) async fn show_edit_form(
         let text = format!("{:#}", Value::Object(values));
         let baseline_inputs = html! {
             (read::render_created_time_input(&created_time))
-            @if !location.mount.is_versioned { (baseline::render_input(user, [(JSON_BASELINE_KEY, &text)])) }
+            @if !location.mount.is_versioned {
+                (baseline::render_input(user, [(JSON_BASELINE_KEY, &text)]))
+            }
         };
         return show_json_form(user, location, &text, cas, &baseline_inputs, None).await;
     }
+
     let (names, stored) = match read::read_key_names(user, location, 0).await {
         Some(names) => (names, Map::new()),
         None if permissions.read => {
@@ -200,7 +253,12 @@ pub(super) async fn show_edit_form(
     };
     let baseline_inputs = html! {
         (read::render_created_time_input(&created_time))
-        @if !location.mount.is_versioned { (baseline::render_input(user, stored.iter().map(|(name, value)| (name.as_str(), value.to_string())))) }
+        @if !location.mount.is_versioned {
+            (baseline::render_input(
+                user,
+                stored.iter().map(|(name, value)| (name.as_str(), value.to_string())),
+            ))
+        }
     };
     let existing_entries = names.into_iter().map(|name| (name, String::new(), false));
     let draft = SecretDraft {
@@ -222,7 +280,8 @@ pub(super) async fn show_fields_form(
         (render_header(location, false))
         (render_save_error(error))
         form method="post" action=(location.url()) {
-            (render_cas_input(draft.cas)) (baseline)
+            (render_cas_input(draft.cas))
+            (baseline)
             (render_entry_table(draft, false))
             div.actions.after {
                 button.button.main name="do" value="fields" { (save_button_label(draft.cas)) }
@@ -247,10 +306,15 @@ pub(super) async fn show_json_form(
         (render_header(location, true))
         (render_save_error(error))
         form method="post" action=(location.url()) {
-            (render_cas_input(cas)) (baseline)
+            (render_cas_input(cas))
+            (baseline)
             div.field {
                 label for="json" { "Secret data (not masked)" }
-                textarea #json name="json" rows="14" spellcheck="false" wrap="off" aria-invalid=[error.map(|_| "true")] aria-describedby="json-hint" { "\n" (text) }
+                textarea #json name="json" rows="14" spellcheck="false" wrap="off"
+                    aria-invalid=[error.map(|_| "true")] aria-describedby="json-hint"
+                {
+                    "\n" (text)
+                }
                 p.hint #json-hint { "This JSON object replaces all of the secret’s data." }
             }
             div.actions.after {
@@ -267,7 +331,10 @@ fn render_header(location: &SecretLocation<'_>, is_json: bool) -> Markup {
     let link = |form| with_query(&location.url(), &[("edit", form)]);
     html! {
         div.head { (page::breadcrumb(&location.ancestor_links(), location.last_segment())) }
-        (page::tabs("Edit as", &[("Keys and values", &link("fields"), !is_json), ("JSON", &link("json"), is_json)]))
+        (page::tabs(
+            "Edit as",
+            &[("Keys and values", &link("fields"), !is_json), ("JSON", &link("json"), is_json)],
+        ))
     }
 }
 
@@ -284,8 +351,12 @@ fn save_button_label(cas: Option<u64>) -> String {
 fn render_cas_hint(cas: Option<u64>) -> Markup {
     html! {
         p.hint.after {
-            @if cas.is_some() { "Saving uses check-and-set: it is rejected if another version is written first." }
-            @else { "Saving does not use check-and-set: it detects a concurrent change only if you can read the secret, and not one made at the same moment." }
+            @if cas.is_some() {
+                "Saving uses check-and-set: it is rejected if another version is written first."
+            } @else {
+                "Saving does not use check-and-set: it detects a concurrent change only if you can \
+                 read the secret, and not one made at the same moment."
+            }
         }
     }
 }

@@ -7,10 +7,10 @@ use crate::{
     request::user::{VisibleMount, is_kv_mount},
 };
 
-/// A folder or a secret in a store.
+/// A folder or a secret in a KV mount.
 pub(super) struct SecretLocation<'u> {
     pub(super) mount: &'u VisibleMount,
-    /// Inside the store, without a slash at the end; empty: the store itself.
+    /// The path below the mount, without a trailing slash; empty for the mount itself.
     pub(super) relative_path: String,
     pub(super) is_folder: bool,
 }
@@ -20,7 +20,7 @@ impl<'u> SecretLocation<'u> {
         let kv_mounts = mounts.iter().filter(|mount| is_kv_mount(mount));
         let mut candidates = kv_mounts.filter_map(|mount| {
             let below_mount = path.strip_prefix(mount.path.as_str());
-            // The store itself, without its slash.
+            // The mount's own path, without its slash.
             let mount_itself = || (mount.path.strip_suffix('/')? == path).then_some("");
             Some((mount, below_mount.or_else(mount_itself)?))
         });
@@ -32,7 +32,7 @@ impl<'u> SecretLocation<'u> {
         })
     }
 
-    /// The API's path of `part` of a secret with versions: `data`, `metadata` and so on. Stores without versions have no parts.
+    /// The API path of this location at `endpoint`, such as `data` or `metadata`. A mount without versions ignores `endpoint`.
     pub(super) fn api_path(&self, endpoint: &str) -> String {
         let Self {
             mount,
@@ -51,7 +51,7 @@ impl<'u> SecretLocation<'u> {
         }
     }
 
-    /// The same for something in this folder.
+    /// The location of `name` in this folder.
     pub(super) fn child(&self, name: &str) -> Self {
         let relative_path = match self.relative_path.as_str() {
             "" => name.to_owned(),
@@ -64,12 +64,12 @@ impl<'u> SecretLocation<'u> {
         }
     }
 
-    /// Redirects to its page, which reports the action `done`.
+    /// Redirects to this location's page, which reports the action `notice`.
     pub(super) fn redirect_with_notice(&self, notice: &str) -> Response {
         Redirect::to(&with_query(&self.url(), &[("done", notice)])).into_response()
     }
 
-    /// Where its page is.
+    /// The URL of this location's page.
     pub(super) fn url(&self) -> String {
         let Self {
             mount,
@@ -87,12 +87,12 @@ impl<'u> SecretLocation<'u> {
         )
     }
 
-    /// Its whole name.
+    /// The path including the mount.
     pub(super) fn full_path(&self) -> String {
         format!("{}{}", self.mount.path, self.relative_path)
     }
 
-    /// Its last part.
+    /// The last path segment, or the mount's name.
     pub(super) fn last_segment(&self) -> &str {
         match self.relative_path.rsplit('/').next() {
             None | Some("") => self.mount.path.trim_end_matches('/'),
@@ -100,7 +100,7 @@ impl<'u> SecretLocation<'u> {
         }
     }
 
-    /// The folders above, with their addresses.
+    /// The name and URL of the mount and of each folder above this location.
     pub(super) fn ancestor_links(&self) -> Vec<(String, String)> {
         let mount_root = Self {
             mount: self.mount,
@@ -175,7 +175,7 @@ mod tests {
             let got = got
                 .as_ref()
                 .map(|(api, address, last)| (api.as_str(), address.as_str(), *last));
-            // The last part of a store's own name is all of it.
+            // The last segment of a mount's own path is its whole name.
             let want = want.map(|(api, address, last)| {
                 (api, address, if last == "kv" { "team/kv" } else { last })
             });

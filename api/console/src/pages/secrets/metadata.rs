@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// Prefix that tells a metadata key from a setting.
+/// Distinguishes a custom metadata key from a setting.
 const CUSTOM_KEY_PREFIX: &str = "key.";
 const SETTINGS: [(&str, &str); 3] = [
     ("max_versions", "Maximum number of versions"),
@@ -122,7 +122,11 @@ pub(super) async fn save_metadata(
     let Err(save_error) = write_changes(user, location, form, &submitted).await else {
         return Ok(location.redirect_with_notice("about"));
     };
-    let hidden_inputs = html! { (edit::render_cas_input(form.get("cas").parse().ok())) (baseline::render_resubmitted_input(form)) (save_error.details) };
+    let hidden_inputs = html! {
+        (edit::render_cas_input(form.get("cas").parse().ok()))
+        (baseline::render_resubmitted_input(form))
+        (save_error.details)
+    };
     render(
         user,
         location,
@@ -144,16 +148,16 @@ async fn write_changes(
         200 | 404 => {}
         _ => return Err(response.error_message().into()),
     }
-    let (stored, baseline) = (
-        SecretMetadataForm::from_response(&response),
-        Baseline::from_form(user, form),
-    );
+
+    let stored = SecretMetadataForm::from_response(&response);
+    let baseline = Baseline::from_form(user, form);
     let mut edits = build_edits(submitted, &stored);
     edits.retain(|edit| baseline.is_edited(edit));
     baseline.check_conflicts(user, &edits)?;
     if edits.is_empty() {
         return Ok(());
     }
+
     let mut body = Map::new();
     for edit in edits
         .iter()
@@ -174,6 +178,7 @@ async fn write_changes(
             Value::Object(entries.collect()),
         );
     }
+
     let version = response.field("current_metadata_version").as_u64();
     body.insert(
         "metadata_cas".to_owned(),
@@ -189,9 +194,10 @@ async fn write_changes(
     }
 }
 
-/// Every setting, and every key that either side has.
+/// An edit for every setting, and for every key that is submitted or stored.
 fn build_edits(submitted: &SecretMetadataForm, stored: &SecretMetadataForm) -> Vec<FieldEdit> {
-    let (submitted, stored) = (submitted.canonical_texts(), stored.canonical_texts());
+    let submitted = submitted.canonical_texts();
+    let stored = stored.canonical_texts();
     let removed = stored.keys().filter(|name| !submitted.contains_key(*name));
     let edits = submitted.keys().chain(removed).map(|name| {
         let setting = SETTINGS
@@ -223,10 +229,15 @@ fn render(
         (_, cas_required),
     ] = SETTINGS;
     let content = html! {
-        div.head { div {
-            (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
-            p { "Custom metadata is visible to users who cannot read the secret’s values. Do not put secrets in it." }
-        } }
+        div.head {
+            div {
+                (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
+                p {
+                    "Custom metadata is visible to users who cannot read the secret’s values. Do \
+                     not put secrets in it."
+                }
+            }
+        }
         (edit::render_save_error(error))
         form method="post" action=(location.url()) {
             (hidden_inputs)
@@ -236,7 +247,10 @@ fn render(
                 tbody {
                     @for (name, value) in metadata.entries.iter().chain([&empty, &empty]) {
                         tr {
-                            td { input name="name" value=(name) aria-label="Metadata key" placeholder="for example, owner"; }
+                            td {
+                                input name="name" value=(name) aria-label="Metadata key"
+                                    placeholder="for example, owner";
+                            }
                             td { input name="text" value=(value) aria-label="Metadata value"; }
                             td {}
                         }
@@ -246,16 +260,24 @@ fn render(
             p.hint { "Clear a key to remove its entry." }
             div.field {
                 label for="max_versions" { (max_versions) }
-                input.short #max_versions name="max_versions" inputmode="numeric" value=(metadata.max_versions) aria-describedby="max-hint";
+                input.short #max_versions name="max_versions" inputmode="numeric"
+                    value=(metadata.max_versions) aria-describedby="max-hint";
                 p.hint #max-hint { "0 uses the secrets engine’s setting." }
             }
             div.field {
                 label for="delete_version_after" { (delete_version_after) }
-                input.short #delete_version_after name="delete_version_after" value=(metadata.delete_version_after) aria-describedby="after-hint";
-                p.hint #after-hint { "A duration such as 720h. 0s uses the secrets engine’s setting." }
+                input.short #delete_version_after name="delete_version_after"
+                    value=(metadata.delete_version_after) aria-describedby="after-hint";
+                p.hint #after-hint {
+                    "A duration such as 720h. 0s uses the secrets engine’s setting."
+                }
             }
             div.field {
-                label.tick { input type="checkbox" name="cas_required" value="1" checked[metadata.cas_required]; span { (cas_required) } }
+                label.tick {
+                    input type="checkbox" name="cas_required" value="1"
+                        checked[metadata.cas_required];
+                    span { (cas_required) }
+                }
             }
             div.actions {
                 button.button.main name="do" value="about" { "Save" }

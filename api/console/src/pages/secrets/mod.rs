@@ -1,5 +1,4 @@
-//! Secrets: stores, folders, and what is in them. The address is that of the API without its middle: `/ui/secrets/payments/prod/stripe` is
-//! `payments/data/prod/stripe`; a folder's ends with a slash.
+//! The pages of KV mounts, folders and secrets. A URL is the API path without its endpoint segment: `/ui/secrets/payments/prod/stripe` is `payments/data/prod/stripe`. A folder's URL ends with a slash.
 
 mod browse;
 mod compare;
@@ -29,7 +28,7 @@ use crate::{
     },
 };
 
-/// All stores that the user may see.
+/// Lists the secrets engines that the user may see.
 pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
     let (kv_engines, other_engines): (Vec<_>, Vec<_>) = user
         .secrets_engines
@@ -41,8 +40,13 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
         .collect();
     let content = html! {
         div.head {
-            div { h1 { "Secrets" } p.soft { "The secrets engines that your policies give you access to." } }
-            @if user.capabilities.allows_write("sys/mounts/") { a.button href="/ui/enable/secret" { "Enable secrets engine" } }
+            div {
+                h1 { "Secrets" }
+                p.soft { "The secrets engines that your policies give you access to." }
+            }
+            @if user.capabilities.allows_write("sys/mounts/") {
+                a.button href="/ui/enable/secret" { "Enable secrets engine" }
+            }
         }
         div.split {
             div {
@@ -51,11 +55,23 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
                 } @else {
                     table {
                         caption.unseen { "KV engines" }
-                        thead { tr { th scope="col" { "KV engine" } th.wide scope="col" { "Description" } th scope="col" { "Protection" } } }
+                        thead {
+                            tr {
+                                th scope="col" { "KV engine" }
+                                th.wide scope="col" { "Description" }
+                                th scope="col" { "Protection" }
+                            }
+                        }
                         tbody {
                             @for mount in &kv_engines {
                                 tr {
-                                    td.path { a href={ "/ui/secrets/" (percent_encode_path(&mount.path)) } { (mount.path) } }
+                                    td.path {
+                                        a href={
+                                            "/ui/secrets/" (percent_encode_path(&mount.path))
+                                        } {
+                                            (mount.path)
+                                        }
+                                    }
                                     td.wide { (mount.description) }
                                     td { (frame::render_protection_badge(&user, mount)) }
                                 }
@@ -68,10 +84,27 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
                         h2 { "Other secrets engines" }
                         table {
                             caption.unseen { "Other secrets engines" }
-                            thead { tr { th scope="col" { "Engine" } th scope="col" { "Type" } th.wide scope="col" { "Description" } } }
+                            thead {
+                                tr {
+                                    th scope="col" { "Engine" }
+                                    th scope="col" { "Type" }
+                                    th.wide scope="col" { "Description" }
+                                }
+                            }
                             tbody {
                                 @for mount in &other_engines {
-                                    tr { td.path { a href=(tasks::mount_landing_url(&mount.path, &mount.mount_type)) { (mount.path) } } td { (mount.mount_type) } td.wide { (mount.description) } }
+                                    tr {
+                                        td.path {
+                                            a href=(tasks::mount_landing_url(
+                                                &mount.path,
+                                                &mount.mount_type,
+                                            )) {
+                                                (mount.path)
+                                            }
+                                        }
+                                        td { (mount.mount_type) }
+                                        td.wide { (mount.description) }
+                                    }
                                 }
                             }
                         }
@@ -82,7 +115,9 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
                 section {
                     h2 { "Response wrapping" }
                     p { "Share a secret with a link that can be opened only once." }
-                    @if user.capabilities.allows_write("sys/wrapping/wrap") { p.after { a href="/ui/wrap" { "Wrap a secret" } } }
+                    @if user.capabilities.allows_write("sys/wrapping/wrap") {
+                        p.after { a href="/ui/wrap" { "Wrap a secret" } }
+                    }
                     p.after { a href="/ui/once" { "Unwrap a secret" } }
                 }
                 section {
@@ -95,7 +130,7 @@ pub(crate) async fn list_engines(user: ConsoleUser) -> PageResult {
     user.render_page("Secrets", NavigationArea::Secrets, &content)
 }
 
-/// A folder or a secret.
+/// Shows the page of a folder or a secret that the query selects.
 pub(crate) async fn show_secret_or_folder(
     user: ConsoleUser,
     Path(path): Path<String>,
@@ -112,6 +147,7 @@ pub(crate) async fn show_secret_or_folder(
             false => browse::show_folder(&user, &location, &query).await,
         };
     }
+
     match (
         query.get("edit"),
         query.get("ask"),
@@ -127,7 +163,7 @@ pub(crate) async fn show_secret_or_folder(
     }
 }
 
-/// A form of one of these pages.
+/// Handles a form of a folder or a secret.
 pub(crate) async fn submit_secret_form(
     user: ConsoleUser,
     Path(path): Path<String>,
@@ -139,7 +175,7 @@ pub(crate) async fn submit_secret_form(
 }
 
 impl SecretLocation<'_> {
-    /// Finds what an address is about.
+    /// Resolves `path` among the user's KV mounts, or fails with a 404 page.
     fn resolve<'u>(user: &'u ConsoleUser, path: &str) -> Result<SecretLocation<'u>, EarlyResponse> {
         SecretLocation::from_path(&user.secrets_engines, path).ok_or_else(|| {
             let text =
@@ -165,7 +201,18 @@ mod tests {
     /// A secret `a` with one field, whose name and value are markup.
     fn api() -> MockConsoleApi {
         let names = json!({ "data": { "subkeys": { "<b>": null }, "metadata": { "version": 3 } } });
-        let metadata = json!({ "data": { "current_version": 3, "versions": { "3": { "created_time": "2026-12-17T18:40:05Z", "deletion_time": "", "destroyed": false } } } });
+        let metadata = json!({
+            "data": {
+                "current_version": 3,
+                "versions": {
+                    "3": {
+                        "created_time": "2026-12-17T18:40:05Z",
+                        "deletion_time": "",
+                        "destroyed": false,
+                    },
+                },
+            },
+        });
         MockConsoleApi::with_kv_mount()
             .with_response(ApiMethod::Get, "secret/subkeys/a", names)
             .with_response(ApiMethod::Get, "secret/metadata/a", metadata)
@@ -270,7 +317,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_is_not_known_is_asked_to_log_in() {
-        // The API says 403 to everything.
+        // The API responds with 403 to every request.
         let (response, _, _) =
             visit(MockConsoleApi::default(), "GET", "/ui/secrets/secret/a", "").await;
         assert_eq!(response.status(), StatusCode::SEE_OTHER);

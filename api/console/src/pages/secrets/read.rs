@@ -1,4 +1,4 @@
-//! A secret: its names, its values when they are asked for, its versions.
+//! The page of a secret: its keys, its versions, and its values on request.
 
 use maud::{Markup, html};
 use serde_json::{Map, Value};
@@ -20,24 +20,24 @@ use crate::{
     },
 };
 
-/// Stands for all values.
+/// The value of `show` that reveals all keys.
 pub(super) const SHOW_ALL_KEYS: &str = "*";
 
-/// A version in the list.
+/// One version in a secret's history.
 pub(super) struct SecretVersionSummary {
     pub(super) number: u64,
     pub(super) created_time: String,
-    /// Deleted, which can be undone.
+    /// Soft-deleted, which can be undone.
     pub(super) is_deleted: bool,
-    /// Gone for ever.
+    /// Permanently destroyed.
     pub(super) is_destroyed: bool,
 }
 
-/// What is known of a secret without its values.
+/// A secret's metadata and versions, without its values.
 pub(super) struct SecretVersionHistory {
     pub(super) metadata: Option<ApiResponse>,
     pub(super) versions: Vec<SecretVersionSummary>,
-    /// The newest; 0 if nobody says.
+    /// The newest version; 0 if it is unknown.
     pub(super) current_version: u64,
 }
 
@@ -50,6 +50,7 @@ impl SecretVersionHistory {
                 current_version: 0,
             };
         }
+
         let metadata = user.get(&location.api_path("metadata")).await.ok();
         let versions = metadata
             .as_ref()
@@ -74,6 +75,7 @@ impl SecretVersionHistory {
             });
         let mut versions: Vec<_> = versions.collect();
         versions.sort_by_key(|version| std::cmp::Reverse(version.number));
+
         let current = metadata
             .as_ref()
             .and_then(|response| response.field("current_version").as_u64());
@@ -102,7 +104,11 @@ pub(super) const CREATED_TIME_INPUT: &str = "created";
 
 /// The hidden input for [`CREATED_TIME_INPUT`], if the time is known.
 pub(super) fn render_created_time_input(created_time: &str) -> Markup {
-    html! { @if !created_time.is_empty() { input type="hidden" name=(CREATED_TIME_INPUT) value=(created_time); } }
+    html! {
+        @if !created_time.is_empty() {
+            input type="hidden" name=(CREATED_TIME_INPUT) value=(created_time);
+        }
+    }
 }
 
 /// A version's `created_time` in a response from `metadata/` or, for the version that was read, `data/`. Empty if there is none.
@@ -113,8 +119,7 @@ pub(super) fn created_time(response: &ApiResponse, version: u64) -> &str {
     time.and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The version that a write has to name, and its `created_time`: by the metadata, or else by the secret itself. `None`: the user may read
-/// neither.
+/// The version that a write must name for check-and-set, and its `created_time`. They come from the metadata, or else from the secret itself. `None` if the user may read neither, or the mount has no versions.
 pub(super) async fn read_current_version(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -146,7 +151,8 @@ pub(super) async fn read_values(
     location: &SecretLocation<'_>,
     version: u64,
 ) -> Result<Map<String, Value>, ApiResponse> {
-    let (path, number) = (location.api_path("data"), version.to_string());
+    let path = location.api_path("data");
+    let number = version.to_string();
     let query = [("version", number.as_str())];
     let response = user
         .get_with_query(
@@ -169,7 +175,7 @@ pub(super) async fn read_values(
     Ok(data.cloned().unwrap_or_default())
 }
 
-/// The names in a version, without its values; `None`: that cannot be had.
+/// The keys of a version, without reading its values; `None` if they are not available that way.
 pub(super) async fn read_key_names(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -194,7 +200,7 @@ pub(super) async fn read_key_names(
     )
 }
 
-/// What the user may do with the secret.
+/// The user's capabilities on a secret.
 pub(super) struct SecretPermissions {
     pub(super) read: bool,
     pub(super) write: bool,
@@ -243,6 +249,7 @@ pub(super) async fn show_secret(
         read_key_names(user, location, requested_version),
         SecretPermissions::load(user, location)
     );
+
     let revealed_keys: Vec<&str> = query.get_all("show").collect();
     let values = if revealed_keys.is_empty() {
         None
@@ -258,6 +265,7 @@ pub(super) async fn show_secret(
         (None, Some(values)) => Some(values.keys().cloned().collect()),
         (None, None) => None,
     };
+
     let number = if requested_version == 0 {
         history.current_version
     } else {
@@ -276,13 +284,15 @@ pub(super) async fn show_secret(
             ..ApiResponse::default()
         }));
     }
+
     let content = html! {
         div.head {
             div {
                 (page::breadcrumb(&location.ancestor_links(), location.last_segment()))
                 @if let Some(version) = version {
                     p.soft {
-                        "Version " (number) @if number == history.current_version { " (current)" }
+                        "Version " (number)
+                        @if number == history.current_version { " (current)" }
                         ". Created " (text::render_time(&version.created_time)) "."
                     }
                 }
@@ -295,14 +305,28 @@ pub(super) async fn show_secret(
                     h2 { "Values" }
                     @match (&names, is_deleted) {
                         (_, true) => (render_deleted_notice(location, version, &permissions)),
-                        (None, false) => (render_unread_notice(location, &permissions, requested_version)),
-                        (Some(names), false) => (render_values(user, location, names, values.as_ref(), &revealed_keys, requested_version, permissions.read)),
+                        (None, false) => {
+                            (render_unread_notice(location, &permissions, requested_version))
+                        }
+                        (Some(names), false) => {
+                            (render_values(
+                                user,
+                                location,
+                                names,
+                                values.as_ref(),
+                                &revealed_keys,
+                                requested_version,
+                                permissions.read,
+                            ))
+                        }
                     }
                     (render_actions(location, &permissions, number, &history, is_deleted))
                 }
             }
             div {
-                @if !history.versions.is_empty() { (render_versions(location, &history, number, &permissions)) }
+                @if !history.versions.is_empty() {
+                    (render_versions(location, &history, number, &permissions))
+                }
                 (render_metadata(user, location, &history, &permissions))
             }
         }
@@ -310,7 +334,7 @@ pub(super) async fn show_secret(
     user.render_page(&location.full_path(), NavigationArea::Secrets, &content)
 }
 
-/// What was just done, as the address says it.
+/// Reports the completed action that the parameter `done` names.
 fn render_notice(query: &FormParams) -> Markup {
     let text = match query.get("done") {
         "saved" => "Saved.",
@@ -340,6 +364,7 @@ fn render_values(
         "cover"
     };
     let number = version.to_string();
+
     // Reveals one more value; those already shown stay.
     let reveal_url = |name: &str| {
         let mut query: Vec<(&str, &str)> =
@@ -350,19 +375,35 @@ fn render_values(
         }
         with_query(&location.url(), &query)
     };
+
     html! {
-        @if names.is_empty() { p { "This version has no keys." } }
-        @else { p.soft { "Showing or copying a masked value reads the secret. If an audit device is enabled, it records the read." } }
+        @if names.is_empty() {
+            p { "This version has no keys." }
+        } @else {
+            p.soft {
+                "Showing or copying a masked value reads the secret. If an audit device is \
+                 enabled, it records the read."
+            }
+        }
         dl.values {
             @for (index, name) in names.iter().enumerate() {
                 dt.path id={ "f" (index) } { (name) }
                 dd data-name=(name) {
-                    @match values.filter(|_| is_revealed(name)).and_then(|values| values.get(name)) {
+                    @match values.filter(|_| is_revealed(name))
+                        .and_then(|values| values.get(name))
+                    {
                         Some(value) => (render_revealed_value(name, value)),
-                        None => div class=(css_class) {
-                            @if may_read { a.ask href={ (reveal_url(name)) "#f" (index) } { "Show" span.unseen { " " (name) } } }
-                            @else { span.ask { "Masked" } }
-                        },
+                        None => {
+                            div class=(css_class) {
+                                @if may_read {
+                                    a.ask href={ (reveal_url(name)) "#f" (index) } {
+                                        "Show" span.unseen { " " (name) }
+                                    }
+                                } @else {
+                                    span.ask { "Masked" }
+                                }
+                            }
+                        }
                     }
                 }
             }
@@ -373,7 +414,7 @@ fn render_values(
     }
 }
 
-/// Its names cannot be had without its values.
+/// Shown if the secret's keys cannot be listed without reading its values.
 fn render_unread_notice(
     location: &SecretLocation<'_>,
     permissions: &SecretPermissions,
@@ -381,9 +422,21 @@ fn render_unread_notice(
 ) -> Markup {
     html! {
         @if permissions.read {
-            p { "Listing this secret’s keys requires reading it. If an audit device is enabled, it records the read." }
-            p.after { a.button href=(with_query(&location.url(), &[("show", ""), ("version", &version.to_string())])) { "Read secret" } }
-        } @else { p { "Your policies do not allow reading this secret’s values." } }
+            p {
+                "Listing this secret’s keys requires reading it. If an audit device is enabled, it \
+                 records the read."
+            }
+            p.after {
+                a.button href=(with_query(
+                    &location.url(),
+                    &[("show", ""), ("version", &version.to_string())],
+                )) {
+                    "Read secret"
+                }
+            }
+        } @else {
+            p { "Your policies do not allow reading this secret’s values." }
+        }
     }
 }
 
@@ -396,15 +449,27 @@ fn render_deleted_notice(
         return html! {};
     };
     html! {
-        @if version.is_destroyed { p { "This version was permanently destroyed." } }
-        @else {
+        @if version.is_destroyed {
+            p { "This version was permanently destroyed." }
+        } @else {
             p { "This version is deleted. Its data is still stored and can be undeleted." }
-            @if permissions.undelete { div.after { (render_version_button(location, "undelete", version.number, &version.created_time, "Undelete", "button main")) } }
+            @if permissions.undelete {
+                div.after {
+                    (render_version_button(
+                        location,
+                        "undelete",
+                        version.number,
+                        &version.created_time,
+                        "Undelete",
+                        "button main",
+                    ))
+                }
+            }
         }
     }
 }
 
-/// A button that does one thing to one version.
+/// A button that applies `action` to one version.
 fn render_version_button(
     location: &SecretLocation<'_>,
     action: &str,
@@ -417,7 +482,10 @@ fn render_version_button(
         form method="post" action=(location.url()) {
             input type="hidden" name="version" value=(version);
             (render_created_time_input(created_time))
-            button class=(class) name="do" value=(action) { (label) span.unseen { " version " (version) } }
+            button class=(class) name="do" value=(action) {
+                (label)
+                span.unseen { " version " (version) }
+            }
         }
     }
 }
@@ -446,13 +514,38 @@ fn render_actions(
         "json"
     };
     let is_newest = number == history.current_version;
+
     html! {
         div.actions {
-            @if (permissions.write || permissions.patch) && is_newest { a.button.main href=(with_query(&location.url(), &[("edit", editor)])) { "Edit" } }
-            @if permissions.write && permissions.read && !is_newest && !is_deleted { a.button href=(with_query(&location.url(), &[("edit", "json"), ("version", &number.to_string())])) { "Roll back to this version" } }
-            @if permissions.read && !is_deleted { a.button href=(confirmation_url("share")) { "Share with one-time link" } }
-            @if permissions.delete && location.mount.is_versioned && is_newest && !is_deleted { (render_version_button(location, "delete", number, created_time, "Delete", "button")) }
-            @if permissions.delete_all_versions { a.button.danger href=(confirmation_url("remove")) { @if location.mount.is_versioned { "Destroy all versions" } @else { "Delete" } } }
+            @if (permissions.write || permissions.patch) && is_newest {
+                a.button.main href=(with_query(&location.url(), &[("edit", editor)])) { "Edit" }
+            }
+            @if permissions.write && permissions.read && !is_newest && !is_deleted {
+                a.button href=(with_query(
+                    &location.url(),
+                    &[("edit", "json"), ("version", &number.to_string())],
+                )) {
+                    "Roll back to this version"
+                }
+            }
+            @if permissions.read && !is_deleted {
+                a.button href=(confirmation_url("share")) { "Share with one-time link" }
+            }
+            @if permissions.delete && location.mount.is_versioned && is_newest && !is_deleted {
+                (render_version_button(
+                    location,
+                    "delete",
+                    number,
+                    created_time,
+                    "Delete",
+                    "button",
+                ))
+            }
+            @if permissions.delete_all_versions {
+                a.button.danger href=(confirmation_url("remove")) {
+                    @if location.mount.is_versioned { "Destroy all versions" } @else { "Delete" }
+                }
+            }
         }
     }
 }
@@ -469,27 +562,76 @@ fn render_versions(
             h2 { "Versions" }
             table {
                 caption.unseen { "Versions of this secret" }
-                thead { tr { th scope="col" { "No." } th scope="col" { "Created" } th scope="col" { span.unseen { "Action" } } } }
+                thead {
+                    tr {
+                        th scope="col" { "No." }
+                        th scope="col" { "Created" }
+                        th scope="col" { span.unseen { "Action" } }
+                    }
+                }
                 tbody {
                     @for version in &history.versions {
                         @let number = version.number.to_string();
                         tr {
-                            td { @if version.number == shown_version { b { (number) } } @else { a href=(link(&[("version", &number)])) { (number) } } }
+                            td {
+                                @if version.number == shown_version {
+                                    b { (number) }
+                                } @else {
+                                    a href=(link(&[("version", &number)])) { (number) }
+                                }
+                            }
                             td {
                                 (text::render_time(&version.created_time))
-                                @if version.is_destroyed { " " span.soft { "destroyed" } } @else if version.is_deleted { " " span.soft { "deleted" } }
+                                @if version.is_destroyed {
+                                    " " span.soft { "destroyed" }
+                                } @else if version.is_deleted {
+                                    " " span.soft { "deleted" }
+                                }
                             }
                             td.num {
-                                @if version.is_destroyed {}
-                                @else if version.number == shown_version { "shown" }
-                                @else if version.is_deleted { @if permissions.undelete { (render_version_button(location, "undelete", version.number, &version.created_time, "Undelete", "button slim")) } }
-                                @else if permissions.read { a href=(link(&[("compare", &number), ("version", &shown_version.to_string())])) { "Compare" span.unseen { " version " (number) } } }
+                                @if version.is_destroyed {
+                                    // A destroyed version has no actions.
+                                } @else if version.number == shown_version {
+                                    "shown"
+                                } @else if version.is_deleted {
+                                    @if permissions.undelete {
+                                        (render_version_button(
+                                            location,
+                                            "undelete",
+                                            version.number,
+                                            &version.created_time,
+                                            "Undelete",
+                                            "button slim",
+                                        ))
+                                    }
+                                } @else if permissions.read {
+                                    a href=(link(
+                                        &[
+                                            ("compare", &number),
+                                            ("version", &shown_version.to_string()),
+                                        ],
+                                    )) {
+                                        "Compare" span.unseen { " version " (number) }
+                                    }
+                                }
                             }
                         }
                     }
                 }
             }
-            @if permissions.destroy { p.after { a href=(link(&[("ask", "destroy"), ("version", &shown_version.to_string()), (CREATED_TIME_INPUT, history.created_time(shown_version))])) { "Destroy version " (shown_version) } } }
+            @if permissions.destroy {
+                p.after {
+                    a href=(link(
+                        &[
+                            ("ask", "destroy"),
+                            ("version", &shown_version.to_string()),
+                            (CREATED_TIME_INPUT, history.created_time(shown_version)),
+                        ],
+                    )) {
+                        "Destroy version " (shown_version)
+                    }
+                }
+            }
         }
     }
 }
@@ -513,12 +655,16 @@ fn render_metadata(
                     dt { (name) } dd { (text::format_value(value)) }
                 }
             }
-            @if permissions.edit_metadata { p.after { a href=(with_query(&location.url(), &[("edit", "about")])) { "Edit metadata" } } }
+            @if permissions.edit_metadata {
+                p.after {
+                    a href=(with_query(&location.url(), &[("edit", "about")])) { "Edit metadata" }
+                }
+            }
         }
     }
 }
 
-/// The values, or the page that says why not.
+/// Like [`read_values`], but fails with an error page.
 pub(super) async fn read_values_or_error_page(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,

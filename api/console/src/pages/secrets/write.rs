@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// What the API says when another version was written meanwhile.
+/// The API's error when another version was written in the meantime.
 const CAS_MISMATCH_MESSAGE: &str = "check-and-set parameter did not match the current version";
 
 pub(super) async fn dispatch_action(
@@ -33,20 +33,25 @@ pub(super) async fn dispatch_action(
     form: &FormParams,
 ) -> PageResult {
     let version = form.get("version").parse::<u64>().unwrap_or_default();
-    let (action, created_time) = (form.get("do"), form.get(read::CREATED_TIME_INPUT));
+    let action = form.get("do");
+    let created_time = form.get(read::CREATED_TIME_INPUT);
     if matches!(
         action,
         "share" | "delete" | "undelete" | "destroy" | "remove"
     ) {
         require_same_version(user, location, action, version, created_time).await?;
     }
+
     let (response, notice) = match action {
         "create" => return create_secret(user, location, form).await,
         "more-new" => {
             return edit::show_create_form(user, location, &draft_with_empty_row(form), None).await;
         }
         "more" => {
-            let hidden_inputs = html! { (read::render_created_time_input(created_time)) (baseline::render_resubmitted_input(form)) };
+            let hidden_inputs = html! {
+                (read::render_created_time_input(created_time))
+                (baseline::render_resubmitted_input(form))
+            };
             return edit::show_fields_form(
                 user,
                 location,
@@ -92,11 +97,12 @@ pub(super) async fn dispatch_action(
             "",
         ),
     };
+
     user.require_success(response)?;
     Ok(location.redirect_with_notice(notice))
 }
 
-/// Fails if `version` is no longer the one from `created`. A page has that time only if its user may read the metadata.
+/// Fails if `version` no longer has this `created_time`. A page has that time only if its user may read the metadata.
 async fn require_same_version(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -116,7 +122,8 @@ async fn require_same_version(
     if is_already_removed || read::created_time(&response, version) == created_time {
         return Ok(());
     }
-    let reason = "The version on the page no longer exists: the secret may have been deleted and created again. Nothing was changed.";
+    let reason = "The version on the page no longer exists: the secret may have been deleted and \
+                  created again. Nothing was changed.";
     Err(user.error_page(&ApiResponse::error(409, reason)))
 }
 
@@ -127,7 +134,7 @@ async fn delete_shown_version(
     shown_version: u64,
 ) -> ApiResponse {
     let newest = match shown_version {
-        // Asking could read the secret, and there is nothing to compare.
+        // Querying the version could read the secret, and there is nothing to compare it with.
         0 => Ok(None),
         _ => read::read_current_version(user, location).await,
     };
@@ -147,7 +154,7 @@ fn draft_with_empty_row(form: &FormParams) -> SecretDraft {
     draft
 }
 
-/// Writes all of a secret.
+/// Replaces all data of a secret.
 async fn write_secret(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -185,6 +192,7 @@ async fn create_secret(
         Ok(values) => values,
         Err(reason) => return edit::show_create_form(user, folder, &draft, Some(&reason)).await,
     };
+
     let location = folder.child(name);
     let reason = if name.is_empty()
         || name
@@ -203,7 +211,8 @@ async fn create_secret(
         }
         match response.error_message() {
             reason if reason.contains(CAS_MISMATCH_MESSAGE) => {
-                "A secret with this name already exists, possibly with only deleted versions. Open it to edit it."
+                "A secret with this name already exists, possibly with only deleted versions. Open \
+                 it to edit it."
                     .to_owned()
             }
             reason => reason,
@@ -220,7 +229,11 @@ async fn overwrite_risk(user: &ConsoleUser, location: &SecretLocation<'_>) -> Op
     match existence::check_path(user, &location.api_path("data")).await {
         Ok(Existence::Absent) => None,
         Ok(Existence::Present) => Some("A secret with this name already exists.".to_owned()),
-        Ok(Existence::Unknown) => Some("Your policies do not allow checking whether this secret exists. To write it anyway, open it by name and edit it.".to_owned()),
+        Ok(Existence::Unknown) => Some(
+            "Your policies do not allow checking whether this secret exists. To write it anyway, \
+             open it by name and edit it."
+                .to_owned(),
+        ),
         Err(response) => Some(response.error_message()),
     }
 }
@@ -246,11 +259,16 @@ async fn save_fields(
     } else {
         merge_unversioned(user, location, changes, form).await
     };
+
     let Err(FormSaveError { reason, details }) = saved else {
         return Ok(location.redirect_with_notice("saved"));
     };
     draft.cas = expected.cas;
-    let baseline = html! { (read::render_created_time_input(&expected.created_time)) (baseline::render_resubmitted_input(form)) (details) };
+    let baseline = html! {
+        (read::render_created_time_input(&expected.created_time))
+        (baseline::render_resubmitted_input(form))
+        (details)
+    };
     edit::show_fields_form(user, location, &draft, &baseline, Some(&reason)).await
 }
 
@@ -304,6 +322,7 @@ async fn merge_unversioned(
     });
     let edits: Vec<_> = edits.collect();
     Baseline::from_form(user, form).check_conflicts(user, &edits)?;
+
     let response = write_secret(user, location, apply_changes(values, changes), None).await;
     check_write_response(
         user,
@@ -314,7 +333,7 @@ async fn merge_unversioned(
     .await
 }
 
-/// Changes some fields, and never loses the others.
+/// Changes some keys of a versioned secret, and keeps the others.
 async fn merge_versioned(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -332,7 +351,7 @@ async fn merge_versioned(
             return response;
         }
     }
-    // The whole secret is written again, of what is there.
+    // Without `patch`, read the secret and write all of it back with the changes.
     match read_values_or_empty(user, location, cas.unwrap_or_default()).await {
         Ok(values) => write_secret(user, location, apply_changes(values, changes), cas).await,
         Err(response) => response,
@@ -377,15 +396,18 @@ impl ExpectedSecretVersion {
         }
     }
 
-    /// Takes the current version for the next attempt, and returns the message about the conflict.
+    /// Expects the current version in the next attempt, and returns the message about the conflict.
     fn advance_after_conflict(&mut self, current_version: u64, created_time: String) -> String {
         let summary = if current_version == 0 {
             "The secret was deleted while you were editing.".to_owned()
         } else if self.cas.is_some_and(|cas| current_version <= cas) {
-            "The secret was deleted and created again while you were editing. Review it in another tab.".to_owned()
+            "The secret was deleted and created again while you were editing. Review it in another \
+             tab."
+                .to_owned()
         } else {
             format!(
-                "Version {current_version} was written while you were editing. Review it in another tab."
+                "Version {current_version} was written while you were editing. Review it in \
+                 another tab."
             )
         };
         self.cas = Some(current_version);
@@ -394,7 +416,7 @@ impl ExpectedSecretVersion {
     }
 }
 
-/// The result of a write. If another version was written first, `seen` becomes that version, for the next attempt.
+/// Checks the response to a write. If another version was written first, `expected` becomes that version, for the next attempt.
 async fn check_write_response(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -442,7 +464,11 @@ async fn save_json(
     else {
         return Ok(location.redirect_with_notice("saved"));
     };
-    let baseline = html! { (read::render_created_time_input(&expected.created_time)) (baseline::render_resubmitted_input(form)) (details) };
+    let baseline = html! {
+        (read::render_created_time_input(&expected.created_time))
+        (baseline::render_resubmitted_input(form))
+        (details)
+    };
     edit::show_json_form(
         user,
         location,
@@ -478,12 +504,13 @@ async fn replace_data(
         };
         Baseline::from_form(user, form).check_conflicts(user, &[edit])?;
     }
+
     expected.check_is_current(user, location).await?;
     let response = write_secret(user, location, values, expected.cas).await;
     check_write_response(user, location, &response, expected).await
 }
 
-/// Makes a one-time link.
+/// Reads the secret with response wrapping, and shows the one-time link.
 async fn create_one_time_link(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -510,7 +537,7 @@ async fn create_one_time_link(
     user.render_page(&location.full_path(), NavigationArea::Secrets, &content)
 }
 
-/// Asks before something is done that needs a thought.
+/// Shows the confirmation page for sharing a secret, destroying a version or deleting all versions.
 pub(super) async fn show_confirmation(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -527,11 +554,15 @@ pub(super) async fn show_confirmation(
                 .to_owned()
         }
     };
+
     let (title, text, button, class): (String, Markup, &str, &str) = match requested_action {
         "share" => (
             "Share with a one-time link".to_owned(),
             html! {
-                p { "Creates a link that shows this version’s values once, to the first person who opens it. Creating the link reads the secret with response wrapping." }
+                p {
+                    "Creates a link that shows this version’s values once, to the first person who \
+                     opens it. Creating the link reads the secret with response wrapping."
+                }
                 (wrapping::render_ttl_field())
             },
             "Create link",
@@ -539,14 +570,22 @@ pub(super) async fn show_confirmation(
         ),
         "destroy" => (
             format!("Destroy version {version}?"),
-            html! { p { "The version’s data is permanently removed from all nodes. Earlier snapshots still contain it. Other versions are not affected." } },
+            html! {
+                p {
+                    "The version’s data is permanently removed from all nodes. Earlier snapshots \
+                     still contain it. Other versions are not affected."
+                }
+            },
             "Destroy version",
             "button danger",
         ),
         _ => (
             "Permanently delete this secret?".to_owned(),
             html! {
-                p { "All of its versions and metadata are removed from all nodes. Applications can no longer read it." }
+                p {
+                    "All of its versions and metadata are removed from all nodes. Applications can \
+                     no longer read it."
+                }
                 p { "Earlier snapshots still contain it." }
             },
             "Delete permanently",
@@ -558,6 +597,7 @@ pub(super) async fn show_confirmation(
     } else {
         "remove"
     };
+
     let content = html! {
         div.head { div { (page::breadcrumb(&location.ancestor_links(), location.last_segment())) } }
         div.card.narrow-form {

@@ -28,26 +28,50 @@ const ROLES: TaskResource = TaskResource {
     title: "Roles",
     noun: "role",
     description: "An application logs in with the role ID of its role and a secret ID.",
-    deletion_warning: "The role ID and all secret IDs of the role stop working. Tokens that were already issued stay valid until they expire or are revoked.",
+    deletion_warning: "The role ID and all secret IDs of the role stop working. Tokens that were \
+                       already issued stay valid until they expire or are revoked.",
     fields: role_fields,
     columns: &["token_policies", "token_ttl", "secret_id_ttl"],
     variants: None,
     update_method: ResourceUpdateMethod::Merge,
 };
 
-#[rustfmt::skip]
 const SECRET_ID_SETTINGS: [TaskField; 4] = [
-    TaskField::new("secret_id_ttl", "Secret ID TTL", InputKind::Duration).hint("How long a secret ID is valid.").when_empty("no expiry"),
-    TaskField::new("secret_id_num_uses", "Secret ID use limit", InputKind::Number).hint("The number of logins with one secret ID.").when_empty("unlimited"),
-    TaskField::new("secret_id_bound_cidrs", "Login CIDR blocks", InputKind::List).hint("The addresses that can log in, one block per line.").when_empty("any address").advanced(),
-    TaskField::new("bind_secret_id", "Require a secret ID", InputKind::Checkbox).hint("If turned off, the role needs CIDR blocks.").initial("true").advanced(),
+    TaskField::new("secret_id_ttl", "Secret ID TTL", InputKind::Duration)
+        .hint("How long a secret ID is valid.")
+        .when_empty("no expiry"),
+    TaskField::new(
+        "secret_id_num_uses",
+        "Secret ID use limit",
+        InputKind::Number,
+    )
+    .hint("The number of logins with one secret ID.")
+    .when_empty("unlimited"),
+    TaskField::new(
+        "secret_id_bound_cidrs",
+        "Login CIDR blocks",
+        InputKind::List,
+    )
+    .hint("The addresses that can log in, one block per line.")
+    .when_empty("any address")
+    .advanced(),
+    TaskField::new("bind_secret_id", "Require a secret ID", InputKind::Checkbox)
+        .hint("If turned off, the role needs CIDR blocks.")
+        .initial("true")
+        .advanced(),
 ];
 
-#[rustfmt::skip]
 const SECRET_ID_FIELDS: [TaskField; 3] = [
-    TaskField::new("ttl", "TTL", InputKind::Duration).hint("At most the role’s secret ID TTL.").when_empty("the role’s setting"),
-    TaskField::new("num_uses", "Use limit", InputKind::Number).hint("At most the role’s limit.").when_empty("the role’s setting"),
-    TaskField::new("cidr_list", "Login CIDR blocks", InputKind::List).hint("The addresses that can log in with it, one block per line.").when_empty("the role’s setting").advanced(),
+    TaskField::new("ttl", "TTL", InputKind::Duration)
+        .hint("At most the role’s secret ID TTL.")
+        .when_empty("the role’s setting"),
+    TaskField::new("num_uses", "Use limit", InputKind::Number)
+        .hint("At most the role’s limit.")
+        .when_empty("the role’s setting"),
+    TaskField::new("cidr_list", "Login CIDR blocks", InputKind::List)
+        .hint("The addresses that can log in with it, one block per line.")
+        .when_empty("the role’s setting")
+        .advanced(),
 ];
 
 fn role_fields(_: &Value) -> Vec<TaskField> {
@@ -97,6 +121,7 @@ async fn render_secret_ids(task: &TaskRequest) -> Result<Markup, EarlyResponse> 
     else {
         return Ok(html! {});
     };
+
     let accessors = listed.keys();
     let (accessors, pagination) = listing::paginate(task, &accessors);
     let mut details = Vec::new();
@@ -107,6 +132,7 @@ async fn render_secret_ids(task: &TaskRequest) -> Result<Markup, EarlyResponse> 
             .collect();
         details.extend(join_all(requests).await);
     }
+
     let may_destroy = task
         .may_write(&role_subpath(task, "secret-id-accessor/destroy"))
         .await;
@@ -116,11 +142,22 @@ async fn render_secret_ids(task: &TaskRequest) -> Result<Markup, EarlyResponse> 
             tr {
                 td.path { (accessor) }
                 td { (text::render_time(json_str(data, "creation_time"))) }
-                td { @if *json_field(data, "secret_id_ttl") == 0 { "Never" } @else { (text::render_time(json_str(data, "expiration_time"))) } }
+                td {
+                    @if *json_field(data, "secret_id_ttl") == 0 {
+                        "Never"
+                    } @else {
+                        (text::render_time(json_str(data, "expiration_time")))
+                    }
+                }
                 td { @if response.is_ok() { (format_remaining_uses(response)) } }
                 td {
                     @if may_destroy {
-                        a href=(with_query(&task.current_url(), &[("do", "destroy"), ("accessor", accessor.as_str())])) { "Destroy" span.unseen { " " (accessor) } }
+                        a href=(with_query(
+                            &task.current_url(),
+                            &[("do", "destroy"), ("accessor", accessor.as_str())],
+                        )) {
+                            "Destroy" span.unseen { " " (accessor) }
+                        }
                     }
                 }
             }
@@ -129,8 +166,16 @@ async fn render_secret_ids(task: &TaskRequest) -> Result<Markup, EarlyResponse> 
     Ok(html! {
         section {
             h2 { "Secret IDs" }
-            @if accessors.is_empty() { p { "This role has no secret IDs." } }
-            @else { (listing::render_table("Secret IDs", &["Accessor", "Created", "Expires", "Uses left", "Action"], &rows)) (pagination) }
+            @if accessors.is_empty() {
+                p { "This role has no secret IDs." }
+            } @else {
+                (listing::render_table(
+                    "Secret IDs",
+                    &["Accessor", "Created", "Expires", "Uses left", "Action"],
+                    &rows,
+                ))
+                (pagination)
+            }
         }
     })
 }
@@ -154,7 +199,15 @@ async fn show_role_id(task: &TaskRequest) -> PageResult {
         .user
         .require_success(task.get(&role_subpath(task, "role-id")).await)?;
     let content = html! {
-        dl.facts { dt { "Role ID" } dd { (page::masked_value("role ID", json_str(json_field(&response.body, "data"), "role_id"))) } }
+        dl.facts {
+            dt { "Role ID" }
+            dd {
+                (page::masked_value(
+                    "role ID",
+                    json_str(json_field(&response.body, "data"), "role_id"),
+                ))
+            }
+        }
     };
     task.render_page(
         &format!("Role ID of {}", task.name),
@@ -177,14 +230,20 @@ async fn generate_secret_id(task: &TaskRequest) -> PageResult {
     let ttl = json_field(data, "secret_id_ttl")
         .as_u64()
         .filter(|ttl| *ttl > 0);
+
     let content = html! {
-        (page::alert(Severity::Warning, &html! { "Copy the secret ID before you leave this page. It cannot be shown again." }))
+        (page::alert(Severity::Warning, &html! {
+            "Copy the secret ID before you leave this page. It cannot be shown again."
+        }))
         (page::warnings(&response.body))
         dl.facts {
-            @if let Some(role_id) = role_id.field("role_id").as_str() { dt { "Role ID" } dd { (page::masked_value("role ID", role_id)) } }
+            @if let Some(role_id) = role_id.field("role_id").as_str() {
+                dt { "Role ID" } dd { (page::masked_value("role ID", role_id)) }
+            }
             dt { "Secret ID" } dd { (page::masked_value("secret ID", json_str(data, "secret_id"))) }
             dt { "Accessor" } dd { (output::render_copyable(json_str(data, "secret_id_accessor"))) }
-            dt { "Valid for" } dd { (ttl.map_or_else(|| "No expiry".to_owned(), duration::format_exact)) }
+            dt { "Valid for" }
+            dd { (ttl.map_or_else(|| "No expiry".to_owned(), duration::format_exact)) }
             dt { "Uses" } dd { (format_remaining_uses(&response)) }
             dt { "Login path" } dd { (output::render_copyable(&task.api_path("login"))) }
         }
@@ -203,7 +262,8 @@ async fn destroy_secret_id(task: &TaskRequest) -> PageResult {
         .ok_or_else(|| task.not_found())?;
     let confirmation = ConfirmationPage {
         question: format!("Destroy the secret ID with accessor {accessor}?"),
-        consequence: "Applications can no longer log in with it. Tokens that were already issued stay valid.",
+        consequence: "Applications can no longer log in with it. Tokens that were already issued \
+                      stay valid.",
         button_label: "Destroy",
         path: role_subpath(task, "secret-id-accessor/destroy"),
         body: Some(json!({ "secret_id_accessor": accessor })),

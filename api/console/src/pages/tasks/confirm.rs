@@ -26,7 +26,7 @@ pub(super) struct ConfirmationPage<'a> {
 }
 
 impl ConfirmationPage<'_> {
-    /// Asks on a link, and acts on a form.
+    /// Shows the question for a link, and executes the action for a submitted form.
     pub(super) async fn serve(self, task: &TaskRequest) -> PageResult {
         let mut error = None;
         if task.form.is_some() {

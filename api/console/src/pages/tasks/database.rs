@@ -31,8 +31,10 @@ const CONNECTIONS: TaskResource = TaskResource {
     folder: "config",
     title: "Connections",
     noun: "connection",
-    description: "A connection holds the address of a database and the account that manages its users. Create a connection first, then a role that uses it.",
-    deletion_warning: "Its roles stop working, and credentials that were issued through it cannot be revoked. The stored password is lost.",
+    description: "A connection holds the address of a database and the account that manages its \
+                  users. Create a connection first, then a role that uses it.",
+    deletion_warning: "Its roles stop working, and credentials that were issued through it cannot \
+                       be revoked. The stored password is lost.",
     fields: connection_fields,
     columns: &["plugin_name", "allowed_roles"],
     variants: Some(("plugin_name", PLUGINS)),
@@ -43,8 +45,10 @@ const ROLES: TaskResource = TaskResource {
     folder: "roles",
     title: "Roles",
     noun: "role",
-    description: "A role generates dynamic credentials: each request creates a database user, which is dropped when its lease expires.",
-    deletion_warning: "The role generates no more credentials. Existing ones stay valid until their leases expire or are revoked.",
+    description: "A role generates dynamic credentials: each request creates a database user, \
+                  which is dropped when its lease expires.",
+    deletion_warning: "The role generates no more credentials. Existing ones stay valid until \
+                       their leases expire or are revoked.",
     fields: |_| ROLE_FIELDS.to_vec(),
     columns: &["db_name", "default_ttl", "max_ttl"],
     variants: None,
@@ -56,7 +60,8 @@ const STATIC_ROLES: TaskResource = TaskResource {
     title: "Static roles",
     noun: "static role",
     description: "A static role rotates the password of an existing database user.",
-    deletion_warning: "The password is no longer rotated and can no longer be read here. The database user keeps its current password.",
+    deletion_warning: "The password is no longer rotated and can no longer be read here. The \
+                       database user keeps its current password.",
     fields: |_| STATIC_ROLE_FIELDS.to_vec(),
     columns: &["db_name", "username"],
     variants: None,
@@ -76,34 +81,63 @@ const CONNECTION_FIELD: TaskField = TaskField::new(
 .hint("The connection’s allowed roles must include the name of this role.")
 .required();
 
-#[rustfmt::skip]
 const POSTGRESQL_FIELDS: [TaskField; 2] = [
-    CONNECTION_URL_FIELD.hint("Keep the placeholders, as in `postgresql://{{username}}:{{password}}@db.example.com:5432/app?sslmode=verify-full`."),
+    CONNECTION_URL_FIELD.hint(
+        "Keep the placeholders, as in \
+         `postgresql://{{username}}:{{password}}@db.example.com:5432/app?sslmode=verify-full`.",
+    ),
     CA_FIELD,
 ];
 
-#[rustfmt::skip]
 const MYSQL_FIELDS: [TaskField; 2] = [
-    CONNECTION_URL_FIELD.hint("Keep the placeholders, as in `{{username}}:{{password}}@tcp(db.example.com:3306)/?tls=true`."),
+    CONNECTION_URL_FIELD.hint(
+        "Keep the placeholders, as in \
+         `{{username}}:{{password}}@tcp(db.example.com:3306)/?tls=true`.",
+    ),
     CA_FIELD,
 ];
 
-#[rustfmt::skip]
 const REDIS_FIELDS: [TaskField; 4] = [
     TaskField::new("host", "Host", InputKind::Text).required(),
-    TaskField::new("port", "Port", InputKind::Number).initial("6379").required(),
+    TaskField::new("port", "Port", InputKind::Number)
+        .initial("6379")
+        .required(),
     TaskField::new("tls", "Use TLS", InputKind::Checkbox),
-    TaskField { name: "ca_cert", ..CA_FIELD },
+    TaskField {
+        name: "ca_cert",
+        ..CA_FIELD
+    },
 ];
 
-#[rustfmt::skip]
 const ACCOUNT_FIELDS: [TaskField; 6] = [
-    TaskField::new("username", "Username", InputKind::Text).hint("An account that can create and drop users."),
-    TaskField::new("password", "Password", InputKind::Password).hint("It is never shown again. When editing, leave it empty to keep the stored password."),
-    TaskField::new("allowed_roles", "Allowed roles", InputKind::List).hint("The roles that can use this connection, one name per line. `*` matches any characters.").when_empty("no role"),
-    TaskField::new("verify_connection", "Verify the connection before saving", InputKind::Checkbox).initial("true"),
-    TaskField::new("password_policy", "Password policy", InputKind::ServerChoice(ChoiceSource::PasswordPolicies)).hint("The rules for generated passwords.").when_empty("the built-in rules").advanced(),
-    TaskField::new("username_template", "Username template", InputKind::Text).hint("The template for generated usernames.").when_empty("the plugin’s default").advanced(),
+    TaskField::new("username", "Username", InputKind::Text)
+        .hint("An account that can create and drop users."),
+    TaskField::new("password", "Password", InputKind::Password)
+        .hint("It is never shown again. When editing, leave it empty to keep the stored password."),
+    TaskField::new("allowed_roles", "Allowed roles", InputKind::List)
+        .hint(
+            "The roles that can use this connection, one name per line. `*` matches any \
+             characters.",
+        )
+        .when_empty("no role"),
+    TaskField::new(
+        "verify_connection",
+        "Verify the connection before saving",
+        InputKind::Checkbox,
+    )
+    .initial("true"),
+    TaskField::new(
+        "password_policy",
+        "Password policy",
+        InputKind::ServerChoice(ChoiceSource::PasswordPolicies),
+    )
+    .hint("The rules for generated passwords.")
+    .when_empty("the built-in rules")
+    .advanced(),
+    TaskField::new("username_template", "Username template", InputKind::Text)
+        .hint("The template for generated usernames.")
+        .when_empty("the plugin’s default")
+        .advanced(),
 ];
 
 const EXAMPLE_STATEMENTS: &str = r#"PostgreSQL
@@ -117,24 +151,61 @@ MySQL or MariaDB
 Redis or Valkey
   ["~app:*", "+@read"]"#;
 
-#[rustfmt::skip]
 const ROLE_FIELDS: [TaskField; 6] = [
     CONNECTION_FIELD,
-    TaskField::new("creation_statements", "Creation statements", InputKind::Statements)
-        .hint("SQL with the placeholders `{{name}}`, `{{password}}` and `{{expiration}}`. For Redis, a JSON array of ACL rules.").example(EXAMPLE_STATEMENTS),
-    TaskField::new("default_ttl", "Default TTL", InputKind::Duration).hint("How long credentials are valid unless their lease is renewed.").initial("3600").when_empty("the mount’s default"),
-    TaskField::new("max_ttl", "Maximum TTL", InputKind::Duration).hint("The limit for renewals.").initial("86400").when_empty("the mount’s maximum"),
-    TaskField::new("revocation_statements", "Revocation statements", InputKind::Statements).when_empty("the plugin’s default").advanced(),
-    TaskField::new("renew_statements", "Renewal statements", InputKind::Statements).when_empty("the plugin’s default").advanced(),
+    TaskField::new(
+        "creation_statements",
+        "Creation statements",
+        InputKind::Statements,
+    )
+    .hint(
+        "SQL with the placeholders `{{name}}`, `{{password}}` and `{{expiration}}`. For Redis, a \
+         JSON array of ACL rules.",
+    )
+    .example(EXAMPLE_STATEMENTS),
+    TaskField::new("default_ttl", "Default TTL", InputKind::Duration)
+        .hint("How long credentials are valid unless their lease is renewed.")
+        .initial("3600")
+        .when_empty("the mount’s default"),
+    TaskField::new("max_ttl", "Maximum TTL", InputKind::Duration)
+        .hint("The limit for renewals.")
+        .initial("86400")
+        .when_empty("the mount’s maximum"),
+    TaskField::new(
+        "revocation_statements",
+        "Revocation statements",
+        InputKind::Statements,
+    )
+    .when_empty("the plugin’s default")
+    .advanced(),
+    TaskField::new(
+        "renew_statements",
+        "Renewal statements",
+        InputKind::Statements,
+    )
+    .when_empty("the plugin’s default")
+    .advanced(),
 ];
 
-#[rustfmt::skip]
 const STATIC_ROLE_FIELDS: [TaskField; 5] = [
     CONNECTION_FIELD,
-    TaskField::new("username", "Database user", InputKind::Text).hint("The user must exist. Creating the role changes its password immediately.").required().only_in(FieldScope::Create),
-    TaskField::new("rotation_period", "Rotation period", InputKind::Duration).initial("86400").when_empty("the rotation schedule applies"),
-    TaskField::new("rotation_schedule", "Rotation schedule", InputKind::Text).hint("Instead of a period: five cron fields in UTC, such as `0 3 * * SAT`.").advanced(),
-    TaskField::new("rotation_statements", "Rotation statements", InputKind::Statements).when_empty("the plugin’s default").advanced(),
+    TaskField::new("username", "Database user", InputKind::Text)
+        .hint("The user must exist. Creating the role changes its password immediately.")
+        .required()
+        .only_in(FieldScope::Create),
+    TaskField::new("rotation_period", "Rotation period", InputKind::Duration)
+        .initial("86400")
+        .when_empty("the rotation schedule applies"),
+    TaskField::new("rotation_schedule", "Rotation schedule", InputKind::Text)
+        .hint("Instead of a period: five cron fields in UTC, such as `0 3 * * SAT`.")
+        .advanced(),
+    TaskField::new(
+        "rotation_statements",
+        "Rotation statements",
+        InputKind::Statements,
+    )
+    .when_empty("the plugin’s default")
+    .advanced(),
 ];
 
 fn connection_fields(data: &Value) -> Vec<TaskField> {
@@ -173,7 +244,9 @@ pub(super) async fn serve(task: &TaskRequest) -> PageResult {
             CONNECTIONS.show(task, vec![rotate.secondary()]).await
         }
         ("connections", false, "rotate") => {
-            let consequence = "Strongroom changes the password of the connection’s account in the database. The new password cannot be read, and anything else that uses the old one loses access.";
+            let consequence = "Strongroom changes the password of the connection’s account in the \
+                               database. The new password cannot be read, and anything else that \
+                               uses the old one loses access.";
             rotate_password(task, item_path("rotate-root"), consequence).await
         }
         ("connections", ..) => CONNECTIONS.serve(task).await,
@@ -207,7 +280,8 @@ pub(super) async fn serve(task: &TaskRequest) -> PageResult {
             show_credentials(task, &item_path("static-creds")).await
         }
         ("static-roles", false, "rotate") => {
-            let consequence = "The current password stops working immediately. Applications must read the credentials again.";
+            let consequence = "The current password stops working immediately. Applications must \
+                               read the credentials again.";
             rotate_password(task, item_path("rotate-role"), consequence).await
         }
         ("static-roles", ..) => STATIC_ROLES.serve(task).await,
@@ -234,20 +308,40 @@ async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
     let data = json_field(&response.body, "data");
     let lease_id = json_str(&response.body, "lease_id");
     let content = html! {
-        @if !lease_id.is_empty() { (page::alert(Severity::Warning, &html! { "Copy the password before you leave this page. It cannot be shown again." })) }
+        @if !lease_id.is_empty() {
+            (page::alert(Severity::Warning, &html! {
+                "Copy the password before you leave this page. It cannot be shown again."
+            }))
+        }
         (page::warnings(&response.body))
         dl.facts {
             dt { "Username" } dd { (output::render_copyable(json_str(data, "username"))) }
             dt { "Password" } dd { (page::masked_value("password", json_str(data, "password"))) }
             @if lease_id.is_empty() {
-                dt { "Last rotation" } dd { (text::render_time(json_str(data, "last_vault_rotation"))) }
-                dt { "Next rotation in" } dd { (text::format_rounded_duration(json_field(data, "ttl").as_u64().unwrap_or_default())) }
+                dt { "Last rotation" }
+                dd { (text::render_time(json_str(data, "last_vault_rotation"))) }
+                dt { "Next rotation in" }
+                dd {
+                    (text::format_rounded_duration(
+                        json_field(data, "ttl").as_u64().unwrap_or_default(),
+                    ))
+                }
             } @else {
-                dt { "Valid for" } dd { (duration::format_exact(json_field(&response.body, "lease_duration").as_u64().unwrap_or_default())) }
+                dt { "Valid for" }
+                dd {
+                    (duration::format_exact(
+                        json_field(&response.body, "lease_duration").as_u64().unwrap_or_default(),
+                    ))
+                }
                 dt { "Lease ID" } dd { (output::render_copyable(lease_id)) }
             }
         }
-        @if !lease_id.is_empty() { p.soft.after { "The lease belongs to the token of this session. When that token expires or is revoked, the credentials are revoked." } }
+        @if !lease_id.is_empty() {
+            p.soft.after {
+                "The lease belongs to the token of this session. When that token expires or is \
+                 revoked, the credentials are revoked."
+            }
+        }
     };
     let back = html! { a.button href=(task.current_url()) { "Back to the role" } };
     task.render_page(&format!("Credentials of {}", task.name), &back, &content)

@@ -29,7 +29,7 @@ pub(super) fn format_exact(seconds: u64) -> String {
     format!("{number} {}", if number == 1 { singular } else { plural })
 }
 
-/// The seconds of a submitted picker; `None` if it holds no whole number, no known unit, or too much.
+/// The seconds of a submitted picker; `None` if the number or the unit is invalid, or the result overflows.
 pub(super) fn parse_seconds(number: &str, unit: &str) -> Option<u64> {
     let (unit_seconds, ..) = UNITS.iter().find(|(_, _, plural)| *plural == unit)?;
     number.parse::<u64>().ok()?.checked_mul(*unit_seconds)
@@ -40,7 +40,7 @@ pub(super) fn unit_field_name(name: &str) -> String {
     format!("{name}_unit")
 }
 
-/// The picker, filled with `text` in seconds. `hint` is the ID of its description.
+/// The picker, filled with `text` in seconds. `hint_id` is the ID of its description.
 pub(super) fn render_picker(
     name: &str,
     label: &str,
@@ -54,9 +54,12 @@ pub(super) fn render_picker(
     };
     html! {
         div.with-unit {
-            input id=(name) name=(name) type="number" min="0" value=(number) required[required] aria-describedby=[hint_id];
+            input id=(name) name=(name) type="number" min="0" value=(number) required[required]
+                aria-describedby=[hint_id];
             select name=(unit_field_name(name)) aria-label={ (label) ": unit" } {
-                @for (_, _, plural) in UNITS.iter().rev() { option value=(plural) selected[*plural == unit] { (plural) } }
+                @for (_, _, plural) in UNITS.iter().rev() {
+                    option value=(plural) selected[*plural == unit] { (plural) }
+                }
             }
         }
     }

@@ -258,7 +258,10 @@ impl TaskField {
                 return Err(self.error_message("a name cannot contain a slash"));
             }
             InputKind::ConnectionUrl if text.contains(":xxxxx@") => {
-                return Err(self.error_message("replace the redacted password xxxxx with {{password}}, and enter it under Password"));
+                return Err(self.error_message(
+                    "replace the redacted password xxxxx with {{password}}, and enter it under \
+                     Password",
+                ));
             }
             InputKind::Text
             | InputKind::Name

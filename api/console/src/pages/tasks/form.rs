@@ -32,7 +32,7 @@ pub(super) struct TaskForm<'a> {
     /// Whether `values` are stored ones, of which only changes are sent, unless someone else has changed the same field.
     pub(super) is_edit: bool,
     pub(super) cancel_url: String,
-    /// The address that the form is posted to.
+    /// The URL that the form is posted to.
     pub(super) action_url: String,
 }
 
@@ -71,6 +71,7 @@ impl<'a> TaskForm<'a> {
             Ok(body) => body,
             Err(reason) => return Err(self.show(Some(&reason)).await),
         };
+
         if self.is_edit {
             let sent_fields = self
                 .fields
@@ -96,7 +97,7 @@ impl<'a> TaskForm<'a> {
         Ok(Value::Object(body))
     }
 
-    /// `said` if it is a success. Otherwise stops with the form and the API's error.
+    /// Returns `response` if it is a success. Otherwise stops with the form and the API's error.
     pub(super) async fn require_success(
         &self,
         response: ApiResponse,
@@ -107,7 +108,7 @@ impl<'a> TaskForm<'a> {
         Err(self.show(Some(&response.error_message())).await)
     }
 
-    /// Posts `body` below the mount, as checked by [`TaskForm::check`].
+    /// Posts `body` below the mount, and checks the response with [`TaskForm::require_success`].
     pub(super) async fn post(
         &self,
         relative_path: &str,
@@ -123,8 +124,9 @@ impl<'a> TaskForm<'a> {
     }
 
     async fn render(&self, error: Option<&str>, conflict: &Markup) -> EarlyResponse {
-        let submitted = self.task.form.as_ref().filter(|_| error.is_some());
-        let (mut main_controls, mut advanced_controls) = (Vec::new(), Vec::new());
+        let submitted = error.and(self.task.form.as_ref());
+        let mut main_controls = Vec::new();
+        let mut advanced_controls = Vec::new();
         let mut is_expanded = false;
         for field in self.fields {
             let original = match submitted {
@@ -148,9 +150,13 @@ impl<'a> TaskForm<'a> {
             };
             group.push(html! {
                 (control)
-                @if self.is_edit && !field.is_secret() { input type="hidden" name={ (ORIGINAL_VALUE_PREFIX) (field.name) } value=(original); }
+                @if self.is_edit && !field.is_secret() {
+                    input type="hidden" name={ (ORIGINAL_VALUE_PREFIX) (field.name) }
+                        value=(original);
+                }
             });
         }
+
         let is_dropped = |field: &TaskField| {
             field.is_secret() && submitted.is_some_and(|form| !form.get(field.name).is_empty())
         };
@@ -159,9 +165,13 @@ impl<'a> TaskForm<'a> {
             .iter()
             .filter(|field| is_dropped(field))
             .collect();
+
         let content = html! {
             @if let Some(reason) = error {
-                (page::alert(Severity::Error, &html! { (reason) @for field in &dropped { br; "Enter “" (field.label) "” again." } }))
+                (page::alert(Severity::Error, &html! {
+                    (reason)
+                    @for field in &dropped { br; "Enter “" (field.label) "” again." }
+                }))
             }
             (self.intro)
             form.narrow-form.typed method="post" action=(self.action_url) {
@@ -173,7 +183,10 @@ impl<'a> TaskForm<'a> {
                         @for control in &advanced_controls { (control) }
                     }
                 }
-                div.actions { button.button.main { (self.button_label) } a.button href=(self.cancel_url) { "Cancel" } }
+                div.actions {
+                    button.button.main { (self.button_label) }
+                    a.button href=(self.cancel_url) { "Cancel" }
+                }
             }
         };
         match self.task.render_page(&self.title, &html! {}, &content) {

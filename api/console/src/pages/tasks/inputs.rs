@@ -14,7 +14,7 @@ use crate::{
     layout::{page, text::has_password},
 };
 
-/// Most options of a picker. With more, or without permission to list them, the user types the name.
+/// The maximum number of options of a picker. With more, or without permission to list them, the user types the name.
 const MAX_OPTIONS: usize = 200;
 
 /// Value and label of each option.
@@ -45,12 +45,17 @@ pub(super) async fn render(task: &TaskRequest, field: &TaskField, text: &str) ->
         | InputKind::Statements => None,
     };
     let choices = choices.filter(|choices| choices.len() <= MAX_OPTIONS);
+
     let explains_empty = !field.when_empty.is_empty() && choices.is_none();
     let id = format!("{}-hint", field.name);
     let hint_id = (explains_empty || !field.hint.is_empty()).then_some(id.as_str());
     let control = match (field.input, choices) {
         (InputKind::Checkbox, _) => html! {
-            label.tick { input type="checkbox" name=(field.name) value="true" checked[!text.is_empty()] aria-describedby=[hint_id]; span { (field.label) } }
+            label.tick {
+                input type="checkbox" name=(field.name) value="true" checked[!text.is_empty()]
+                    aria-describedby=[hint_id];
+                span { (field.label) }
+            }
         },
         (InputKind::Policies, Some(existing_policies)) => {
             render_policy_checkboxes(field, text, &existing_policies, hint_id)
@@ -60,11 +65,15 @@ pub(super) async fn render(task: &TaskRequest, field: &TaskField, text: &str) ->
         }
         (_, None) => html! { (render_label(field)) (render_text_control(field, text, hint_id)) },
     };
+
     html! {
         div.field {
             (control)
             @if let Some(id) = hint_id {
-                p.hint id=(id) { (page::inline_code(field.hint)) @if explains_empty { " If empty: " (field.when_empty) "." } }
+                p.hint id=(id) {
+                    (page::inline_code(field.hint))
+                    @if explains_empty { " If empty: " (field.when_empty) "." }
+                }
             }
             @if !field.example.is_empty() {
                 details.examples { summary { "Examples" } pre.path.lines { (field.example) } }
@@ -74,7 +83,12 @@ pub(super) async fn render(task: &TaskRequest, field: &TaskField, text: &str) ->
 }
 
 fn render_label(field: &TaskField) -> Markup {
-    html! { label for=(field.name) { (field.label) @if field.required { " " span.soft.small { "required" } } } }
+    html! {
+        label for=(field.name) {
+            (field.label)
+            @if field.required { " " span.soft.small { "required" } }
+        }
+    }
 }
 
 fn static_choices(options: SelectOptions) -> PickerChoices {
@@ -125,12 +139,20 @@ fn render_select(
 ) -> Markup {
     let is_listed = choices.iter().any(|(value, _)| value == text);
     html! {
-        select id=(field.name) name=(field.name) required[field.required] aria-describedby=[hint_id] {
-            @if !field.when_empty.is_empty() { option value="" { (capitalized(field.when_empty)) } }
-            @else if text.is_empty() && choices.is_empty() { option value="" { "None exists yet" } }
-            @else if text.is_empty() && choices.len() > 1 { option value="" { "Choose…" } }
+        select id=(field.name) name=(field.name) required[field.required]
+            aria-describedby=[hint_id]
+        {
+            @if !field.when_empty.is_empty() {
+                option value="" { (capitalized(field.when_empty)) }
+            } @else if text.is_empty() && choices.is_empty() {
+                option value="" { "None exists yet" }
+            } @else if text.is_empty() && choices.len() > 1 {
+                option value="" { "Choose…" }
+            }
             @if !is_listed && !text.is_empty() { option value=(text) selected { (text) } }
-            @for (value, label) in choices { option value=(value) selected[value == text] { (label) } }
+            @for (value, label) in choices {
+                option value=(value) selected[value == text] { (label) }
+            }
         }
     }
 }
@@ -154,6 +176,7 @@ fn render_policy_checkboxes(
     let missing = assigned
         .iter()
         .filter(|name| !existing_policies.contains(*name));
+
     html! {
         fieldset aria-describedby=[hint_id] {
             legend.label { (field.label) }
@@ -161,8 +184,14 @@ fn render_policy_checkboxes(
             div.policies {
                 @for name in offered.chain(missing) {
                     label.tick {
-                        input type="checkbox" name=(field.name) value=(name) checked[assigned.contains(name)];
-                        span { span.path { (name) } @if !existing_policies.contains(name) { " " span.badge.look { "Does not exist" } } }
+                        input type="checkbox" name=(field.name) value=(name)
+                            checked[assigned.contains(name)];
+                        span {
+                            span.path { (name) }
+                            @if !existing_policies.contains(name) {
+                                " " span.badge.look { "Does not exist" }
+                            }
+                        }
                     }
                 }
             }
@@ -175,17 +204,24 @@ fn render_text_control(field: &TaskField, text: &str, hint_id: Option<&str>) -> 
     let TaskField { name, required, .. } = *field;
     let single_line = |input_type: &str, autocomplete: &str| {
         html! {
-            input id=(name) name=(name) type=(input_type) value=(text) min=[(input_type == "number").then_some(0)] required[required]
-                autocomplete=(autocomplete) autocapitalize="none" spellcheck="false" aria-describedby=[hint_id];
+            input id=(name) name=(name) type=(input_type) value=(text)
+                min=[(input_type == "number").then_some(0)] required[required]
+                autocomplete=(autocomplete) autocapitalize="none" spellcheck="false"
+                aria-describedby=[hint_id];
         }
     };
     // HTML drops a line break at the start of a textarea, so the text's own first one needs another before it.
     let multiline = |rows: usize| {
         html! {
-            textarea.secret[field.is_secret()] id=(name) name=(name) rows=(text.lines().count().clamp(rows, 16)) required[required]
-                autocomplete="off" autocapitalize="none" spellcheck="false" aria-describedby=[hint_id] { "\n" (text) }
+            textarea.secret[field.is_secret()] id=(name) name=(name)
+                rows=(text.lines().count().clamp(rows, 16)) required[required] autocomplete="off"
+                autocapitalize="none" spellcheck="false" aria-describedby=[hint_id]
+            {
+                "\n" (text)
+            }
         }
     };
+
     match field.input {
         InputKind::Duration => duration::render_picker(name, field.label, text, required, hint_id),
         InputKind::Password => single_line("password", "new-password"),

@@ -21,6 +21,7 @@ pub(super) fn paginate<'r, T>(task: &TaskRequest, items: &'r [T]) -> (&'r [T], M
         .chunks(ROWS_PER_PAGE)
         .nth(page - 1)
         .unwrap_or_default();
+
     let page_url = |page: usize| {
         let page = page.to_string();
         let other_params = task
@@ -34,7 +35,10 @@ pub(super) fn paginate<'r, T>(task: &TaskRequest, items: &'r [T]) -> (&'r [T], M
     let links = html! {
         @if last_page > 1 {
             nav.actions.after aria-label="Pages" {
-                span.soft { "Page " (page) " of " (last_page) ", " (format_number(items.len() as u64)) " in total" }
+                span.soft {
+                    "Page " (page) " of " (last_page) ", " (format_number(items.len() as u64))
+                    " in total"
+                }
                 @if page > 1 { a href=(page_url(page - 1)) { "Previous page" } }
                 @if page < last_page { a href=(page_url(page + 1)) { "Next page" } }
             }
@@ -48,7 +52,10 @@ pub(super) fn render_search_box(task: &TaskRequest, total: usize) -> Markup {
     html! {
         @if total > ROWS_PER_PAGE || task.query.has("find") {
             form.filter method="get" action=(task.current_url()) role="search" {
-                div { label for="find" { "Name contains" } input #find type="search" name="find" value=(task.query.get("find")); }
+                div {
+                    label for="find" { "Name contains" }
+                    input #find type="search" name="find" value=(task.query.get("find"));
+                }
                 button.button { "Search" }
             }
         }
@@ -58,9 +65,15 @@ pub(super) fn render_search_box(task: &TaskRequest, total: usize) -> Markup {
 /// Replaces a listing that the user's policies deny: the item can still be opened by its name.
 pub(super) fn render_list_denied(task: &TaskRequest, folder: &str, label: &str) -> Markup {
     html! {
-        p.about { "This list needs the " code { "list" } " capability on " code { (task.api_path(folder)) } "." }
+        p.about {
+            "This list needs the " code { "list" } " capability on "
+            code { (task.api_path(folder)) } "."
+        }
         form.filter method="get" action=(task.current_url()) {
-            div { label for="open" { (label) } input #open name="open" required autocapitalize="none" spellcheck="false"; }
+            div {
+                label for="open" { (label) }
+                input #open name="open" required autocapitalize="none" spellcheck="false";
+            }
             button.button { "Open" }
         }
     }

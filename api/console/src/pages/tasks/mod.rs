@@ -1,6 +1,6 @@
 //! Task pages: typed forms for the common work on PKI, transit, database, userpass and AppRole mounts.
 //!
-//! An address is `/ui/tasks/MOUNT/SECTION/NAME?do=ACTION`. A form is posted to the address that shows it, so one function serves both.
+//! A URL is `/ui/tasks/MOUNT/SECTION/NAME?do=ACTION`. A form is posted to the URL that shows it, so one function serves both.
 //!
 //! Invariants
 //! - A link reads only names, settings and certificates. Whatever changes state or returns a secret takes a form.

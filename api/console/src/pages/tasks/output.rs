@@ -55,7 +55,11 @@ pub(super) fn render_settings(fields: &[TaskField], data: &Value) -> Markup {
         !(field.is_secret() || is_unused)
     };
     html! {
-        dl.facts { @for field in fields.iter().filter(is_shown) { dt { (field.label) } dd { (render_setting(field, data)) } } }
+        dl.facts {
+            @for field in fields.iter().filter(is_shown) {
+                dt { (field.label) } dd { (render_setting(field, data)) }
+            }
+        }
     }
 }
 

@@ -115,8 +115,13 @@ pub(super) async fn render_buttons(task: &TaskRequest, actions: &[ActionButton])
         @for (index, (action, _)) in allowed.enumerate() {
             @let is_delete = action.capability == "delete";
             @let is_main = index == 0 && action.is_primary && !is_delete;
-            @if action.is_form { form method="post" action=(action.url) { button.button.main[is_main] { (action.label) } } }
-            @else { a.button.main[is_main].danger[is_delete] href=(action.url) { (action.label) } }
+            @if action.is_form {
+                form method="post" action=(action.url) {
+                    button.button.main[is_main] { (action.label) }
+                }
+            } @else {
+                a.button.main[is_main].danger[is_delete] href=(action.url) { (action.label) }
+            }
         }
     }
 }
@@ -161,7 +166,7 @@ impl TaskResource {
             .await
     }
 
-    /// As [`TaskResource::show`], for data that is loaded, and with `more` below the settings.
+    /// Like [`TaskResource::show`], for data that is already loaded, and with `extra_content` below the settings.
     pub(super) async fn render_item_page(
         &self,
         task: &TaskRequest,
@@ -183,10 +188,13 @@ impl TaskResource {
             capability: "delete",
             ..ActionButton::link("Delete", task.action_url("delete"), path)
         });
+
         let content = html! {
             @match data {
-                Some(data) => { (output::render_settings(&(self.fields)(data), data)) }
-                None => { p { "Your policies do not allow reading the settings of this " (self.noun) "." } }
+                Some(data) => { (output::render_settings(&(self.fields)(data), data)) },
+                None => {
+                    p { "Your policies do not allow reading the settings of this " (self.noun) "." }
+                }
             }
             (extra_content)
         };
@@ -203,7 +211,9 @@ impl TaskResource {
         };
         let may_create = task.may_write(&format!("{}/", self.folder)).await;
         let actions = html! {
-            @if may_create { a.button.main href=(task.action_url("create")) { "Create " (self.noun) } }
+            @if may_create {
+                a.button.main href=(task.action_url("create")) { "Create " (self.noun) }
+            }
         };
         let content = html! { p.about { (page::inline_code(self.description)) } (listed) };
         task.render_page(self.title, &actions, &content)
@@ -217,6 +227,7 @@ impl TaskResource {
         let path = |name: &String| format!("{}/{name}", self.folder);
         let paths: Vec<_> = names.iter().map(path).collect();
         let items = task.get_all(&paths).await;
+
         let mut columns = (self.fields)(&Value::Null);
         columns.retain(|field| self.columns.contains(&field.name));
         let mut headings = vec!["Name"];
@@ -226,14 +237,23 @@ impl TaskResource {
                 @let stored = flattened_data(item);
                 tr {
                     td.path { a href=(task.section_url(&task.section, name)) { (name) } }
-                    @for field in &columns { td { @if item.is_ok() { (output::render_setting(field, &stored)) } } }
+                    @for field in &columns {
+                        td { @if item.is_ok() { (output::render_setting(field, &stored)) } }
+                    }
                 }
             }
         };
         html! {
             (search)
-            @if names.is_empty() { p { "No " (self.title.to_ascii_lowercase()) @if search_term.is_empty() { " yet." } @else { " match." } } }
-            @else { (listing::render_table(self.title, &headings, &rows)) (pagination) }
+            @if names.is_empty() {
+                p {
+                    "No " (self.title.to_ascii_lowercase())
+                    @if search_term.is_empty() { " yet." } @else { " match." }
+                }
+            } @else {
+                (listing::render_table(self.title, &headings, &rows))
+                (pagination)
+            }
         }
     }
 
@@ -247,6 +267,7 @@ impl TaskResource {
             }
             form::set_field(&mut values, name, chosen);
         }
+
         let mut fields = vec![TaskField::new("name", "Name", InputKind::Name).required()];
         fields.extend((self.fields)(&values));
         fields.retain(|field| field.scope != FieldScope::Edit);
@@ -254,6 +275,7 @@ impl TaskResource {
             values,
             ..TaskForm::new(task, &title, "Create", &fields)
         };
+
         let mut body = form.submitted_body().await?;
         let name = form::take_field(&mut body, "name");
         let name = name.as_str().unwrap_or_default();
@@ -273,7 +295,8 @@ impl TaskResource {
             403 => {
                 let Some(listing) = task.list(self.folder, &[]).await.ok() else {
                     return Err(format!(
-                        "The console cannot check that this name is free. Your policies must allow reading the {noun} or listing {}.",
+                        "The console cannot check that this name is free. Your policies must allow \
+                         reading the {noun} or listing {}.",
                         task.api_path(self.folder)
                     ));
                 };
@@ -286,7 +309,8 @@ impl TaskResource {
         };
         if exists {
             return Err(format!(
-                "A {noun} named “{name}” already exists. Choose another name, or edit the existing {noun}."
+                "A {noun} named “{name}” already exists. Choose another name, or edit the existing \
+                 {noun}."
             ));
         }
         Ok(())
@@ -298,6 +322,7 @@ impl TaskResource {
         if !read_response.is_ok() && task.form.is_none() {
             return Err(task.user.error_page(&read_response));
         }
+
         let stored = flattened_data(&read_response);
         let mut fields = (self.fields)(&stored);
         fields.retain(|field| field.scope != FieldScope::Create);
@@ -307,6 +332,7 @@ impl TaskResource {
             is_edit: true,
             ..TaskForm::new(task, &title, "Save", &fields)
         };
+
         if read_response.status == 404 {
             return Err(form.show(Some(baseline::DELETED_MESSAGE)).await);
         }
@@ -319,6 +345,7 @@ impl TaskResource {
                 "unchanged",
             );
         }
+
         let response = match self.update_method {
             ResourceUpdateMethod::Merge => task.post(&path, &changes).await,
             ResourceUpdateMethod::MergeAtConfigPath => {
@@ -390,7 +417,11 @@ fn choose_variant(task: &TaskRequest, title: &str, options: SelectOptions) -> Pa
         p.about { "Choose the type." }
         div.actions {
             @for (value, label) in options {
-                a.button href=(with_query(&task.current_url(), &[("do", "create"), ("type", *value)])) { (label) }
+                a.button
+                    href=(with_query(&task.current_url(), &[("do", "create"), ("type", *value)]))
+                {
+                    (label)
+                }
             }
         }
     };

@@ -25,7 +25,7 @@ use crate::{
 /// API requests that one page has in flight at a time.
 pub(super) const MAX_CONCURRENT_REQUESTS: usize = 8;
 
-/// The values of the parameter `done`, and their messages. An address cannot supply a message of its own.
+/// The values of the parameter `done`, and their messages. A URL cannot supply a message of its own.
 const NOTICES: [(&str, &str); 8] = [
     ("created", "Created."),
     ("saved", "Saved."),
@@ -102,7 +102,7 @@ impl TaskEngine {
     }
 }
 
-/// The address of the task page at `path`, which begins with a mount.
+/// The URL of the task page at `path`, which begins with a mount.
 pub(super) fn task_url(path: &str) -> String {
     format!("/ui/tasks/{}", percent_encode_path(path))
 }
@@ -142,9 +142,11 @@ impl TaskRequest {
             ))
         });
         let Some((engine, mount, rest)) = resolved else {
-            let reason = "No mount with task pages exists at this path, or your policies do not grant access to it.";
+            let reason = "No mount with task pages exists at this path, or your policies do not \
+                          grant access to it.";
             return Err(user.error_page(&ApiResponse::error(404, reason)));
         };
+
         let mut segments = rest.split_terminator('/');
         let task = Self {
             section: segments.next().unwrap_or(engine.first_section()).to_owned(),
@@ -171,12 +173,12 @@ impl TaskRequest {
         self.query.get("do")
     }
 
-    /// The API path of `inner`, which is relative to the mount.
+    /// The API path of `relative_path`, which is below the mount.
     pub(super) fn api_path(&self, relative_path: &str) -> String {
         format!("{}{relative_path}", self.mount)
     }
 
-    /// The address of a section, or of an item in it.
+    /// The URL of a section, or of an item in it.
     pub(super) fn section_url(&self, section: &str, name: &str) -> String {
         task_url(
             self.api_path(&format!("{section}/{name}"))
@@ -184,17 +186,17 @@ impl TaskRequest {
         )
     }
 
-    /// The address of this section or item, without parameters.
+    /// The URL of this section or item, without parameters.
     pub(super) fn current_url(&self) -> String {
         self.section_url(&self.section, &self.name)
     }
 
-    /// The address of an action on this section or item.
+    /// The URL of an action on this section or item.
     pub(super) fn action_url(&self, action: &str) -> String {
         with_query(&self.current_url(), &[("do", action)])
     }
 
-    /// The address that the form of this page is posted to.
+    /// The URL that the form of this page is posted to.
     pub(super) fn form_action_url(&self) -> String {
         let query: Vec<_> = self.query.iter().collect();
         if query.is_empty() {
@@ -217,7 +219,7 @@ impl TaskRequest {
         responses
     }
 
-    /// Lists `inner`. An empty listing, which the API reports as 404, is a success.
+    /// Lists `relative_path`. An empty listing, which the API reports as 404, is a success.
     pub(super) async fn list(&self, relative_path: &str, query: &[(&str, &str)]) -> ApiResponse {
         let path = self.api_path(&format!("{relative_path}/"));
         let token = Some(self.user.session.token.as_str());
@@ -250,7 +252,7 @@ impl TaskRequest {
         }
     }
 
-    /// Whether the user can write to `inner`, or to anything below it if it ends with a slash.
+    /// Whether the user can write to `relative_path`, or to anything below it if it ends with a slash.
     pub(super) async fn may_write(&self, relative_path: &str) -> bool {
         let path = self.api_path(relative_path);
         self.user
@@ -259,7 +261,7 @@ impl TaskRequest {
             .allows_write(&path)
     }
 
-    /// Continues at `next` after a successful change. `notice` is a key of [`NOTICES`]. A redirect would lose warnings, so they get a page.
+    /// Continues at `next_url` after a successful change. `notice` is a key of [`NOTICES`]. A redirect would lose warnings, so they get a page.
     pub(super) fn redirect_with_notice(
         &self,
         response: &ApiResponse,
@@ -291,17 +293,26 @@ impl TaskRequest {
             && self.action().is_empty();
         let content = html! {
             div.mount {
-                p { a.path href=(task_url(&self.mount)) { (self.mount) } " " span.soft { (self.engine.label()) } }
+                p {
+                    a.path href=(task_url(&self.mount)) { (self.mount) } " "
+                    span.soft { (self.engine.label()) }
+                }
                 @if is_landing { (endpoints::render_mount_actions(&self.user, &self.mount)) }
             }
             nav.tabs aria-label="Pages of this mount" {
                 @for (section, label) in self.engine.tabs() {
-                    a href=(self.section_url(section, "")) aria-current=[(*section == self.section).then_some("page")] { (label) }
+                    a href=(self.section_url(section, ""))
+                        aria-current=[(*section == self.section).then_some("page")]
+                    {
+                        (label)
+                    }
                 }
                 a.explorer href=(endpoints::explorer_url(&self.mount)) { "API explorer" }
             }
             div.head.task { h1 { (title) } div.actions { (actions) } }
-            @if let Some(message) = notice_message(self.query.get("done")) { (page::alert(Severity::Success, &html! { (message) })) }
+            @if let Some(message) = notice_message(self.query.get("done")) {
+                (page::alert(Severity::Success, &html! { (message) }))
+            }
             (content)
         };
         let title = format!("{title} – {}", self.mount);

@@ -27,8 +27,10 @@ const KEYS: TaskResource = TaskResource {
     folder: "keys",
     title: "Keys",
     noun: "key",
-    description: "Transit encrypts and signs data with keys that stay on the server. It does not store the data.",
-    deletion_warning: "All versions are deleted, and data that was encrypted with them can never be decrypted. The key’s settings must allow deletion.",
+    description: "Transit encrypts and signs data with keys that stay on the server. It does not \
+                  store the data.",
+    deletion_warning: "All versions are deleted, and data that was encrypted with them can never \
+                       be decrypted. The key’s settings must allow deletion.",
     fields: |_| KEY_FIELDS.to_vec(),
     columns: &["type", "auto_rotate_period"],
     variants: None,
@@ -55,15 +57,47 @@ const KEY_TYPES: SelectOptions = &[
     ("mlkem-1024", "mlkem-1024 (post-quantum encryption)"),
 ];
 
-#[rustfmt::skip]
 const KEY_FIELDS: [TaskField; 7] = [
-    TaskField::new("type", "Type", InputKind::Select(KEY_TYPES)).initial("aes256-gcm96").only_in(FieldScope::Create),
-    TaskField::new("auto_rotate_period", "Automatic rotation period", InputKind::Duration).hint("At least one hour.").when_empty("no automatic rotation"),
-    TaskField::new("min_decryption_version", "Minimum decryption version", InputKind::Number).hint("Older versions cannot decrypt or verify.").required().only_in(FieldScope::Edit),
-    TaskField::new("min_encryption_version", "Minimum encryption version", InputKind::Number).hint("Older versions cannot encrypt or sign.").when_empty("no minimum").only_in(FieldScope::Edit),
-    TaskField::new("deletion_allowed", "Allow deletion", InputKind::Checkbox).only_in(FieldScope::Edit),
-    TaskField::new("derived", "Derive a key for each context", InputKind::Checkbox).hint("Every operation then needs a context. Cannot be changed later.").advanced().only_in(FieldScope::Create),
-    TaskField::new("exportable", "Allow export", InputKind::Checkbox).hint("Allows the key material to be read. Cannot be turned off later.").advanced().only_in(FieldScope::Create),
+    TaskField::new("type", "Type", InputKind::Select(KEY_TYPES))
+        .initial("aes256-gcm96")
+        .only_in(FieldScope::Create),
+    TaskField::new(
+        "auto_rotate_period",
+        "Automatic rotation period",
+        InputKind::Duration,
+    )
+    .hint("At least one hour.")
+    .when_empty("no automatic rotation"),
+    TaskField::new(
+        "min_decryption_version",
+        "Minimum decryption version",
+        InputKind::Number,
+    )
+    .hint("Older versions cannot decrypt or verify.")
+    .required()
+    .only_in(FieldScope::Edit),
+    TaskField::new(
+        "min_encryption_version",
+        "Minimum encryption version",
+        InputKind::Number,
+    )
+    .hint("Older versions cannot encrypt or sign.")
+    .when_empty("no minimum")
+    .only_in(FieldScope::Edit),
+    TaskField::new("deletion_allowed", "Allow deletion", InputKind::Checkbox)
+        .only_in(FieldScope::Edit),
+    TaskField::new(
+        "derived",
+        "Derive a key for each context",
+        InputKind::Checkbox,
+    )
+    .hint("Every operation then needs a context. Cannot be changed later.")
+    .advanced()
+    .only_in(FieldScope::Create),
+    TaskField::new("exportable", "Allow export", InputKind::Checkbox)
+        .hint("Allows the key material to be read. Cannot be turned off later.")
+        .advanced()
+        .only_in(FieldScope::Create),
 ];
 
 const MESSAGE: TaskField = TaskField::new("input", "Message", InputKind::Message)
@@ -87,23 +121,48 @@ struct TransitTaskOperation {
     render_result: fn(&Value) -> Markup,
 }
 
-#[rustfmt::skip]
 const OPERATIONS: [TransitTaskOperation; 4] = [
     TransitTaskOperation {
-        name: "encrypt", label: "Encrypt", support_flag: "supports_encryption", render_result: |data| render_output("Ciphertext", "ciphertext", data),
-        fields: &[TaskField { name: "plaintext", label: "Plaintext", input: InputKind::SecretMessage, ..MESSAGE }],
+        name: "encrypt",
+        label: "Encrypt",
+        support_flag: "supports_encryption",
+        render_result: |data| render_output("Ciphertext", "ciphertext", data),
+        fields: &[TaskField {
+            name: "plaintext",
+            label: "Plaintext",
+            input: InputKind::SecretMessage,
+            ..MESSAGE
+        }],
     },
     TransitTaskOperation {
-        name: "decrypt", label: "Decrypt", support_flag: "supports_decryption", render_result: render_plaintext,
-        fields: &[TaskField::new("ciphertext", "Ciphertext", InputKind::Multiline).hint("Begins with `vault:v`.").required()],
+        name: "decrypt",
+        label: "Decrypt",
+        support_flag: "supports_decryption",
+        render_result: render_plaintext,
+        fields: &[
+            TaskField::new("ciphertext", "Ciphertext", InputKind::Multiline)
+                .hint("Begins with `vault:v`.")
+                .required(),
+        ],
     },
     TransitTaskOperation {
-        name: "sign", label: "Sign", support_flag: "supports_signing", render_result: |data| render_output("Signature", "signature", data),
+        name: "sign",
+        label: "Sign",
+        support_flag: "supports_signing",
+        render_result: |data| render_output("Signature", "signature", data),
         fields: &[MESSAGE],
     },
     TransitTaskOperation {
-        name: "verify", label: "Verify", support_flag: "supports_signing", render_result: render_verification,
-        fields: &[MESSAGE, TaskField::new("signature", "Signature", InputKind::Multiline).hint("Begins with `vault:v`.").required()],
+        name: "verify",
+        label: "Verify",
+        support_flag: "supports_signing",
+        render_result: render_verification,
+        fields: &[
+            MESSAGE,
+            TaskField::new("signature", "Signature", InputKind::Multiline)
+                .hint("Begins with `vault:v`.")
+                .required(),
+        ],
     },
 ];
 
@@ -157,31 +216,48 @@ fn render_versions(task: &TaskRequest, key: &Value) -> Markup {
     let min_decryption_version = json_field(key, "min_decryption_version")
         .as_u64()
         .unwrap_or_default();
+
     let (page_versions, pagination) = listing::paginate(task, &versions);
     let rows = html! {
         @for (number, version) in page_versions {
             tr {
                 td { (number) }
                 // A symmetric key has only its creation time, in seconds.
-                td { @match version.as_u64() {
-                    Some(seconds) => { (text::render_unix_ms(seconds.saturating_mul(1_000))) }
-                    None => { (text::render_time(json_str(version, "creation_time"))) }
-                } }
                 td {
-                    @if *json_field(key, "latest_version") == *number { span.badge.sound { "Latest" } }
-                    @else if *number < min_decryption_version { span.badge.look { "Below the minimum version" } }
-                    @else { span.badge { "Usable" } }
+                    @match version.as_u64() {
+                        Some(seconds) => { (text::render_unix_ms(seconds.saturating_mul(1_000))) },
+                        None => { (text::render_time(json_str(version, "creation_time"))) },
+                    }
                 }
-                @if has_public_key { td { details.opens { summary { "Public key" } (output::render_copyable(json_str(version, "public_key"))) } } }
+                td {
+                    @if *json_field(key, "latest_version") == *number {
+                        span.badge.sound { "Latest" }
+                    } @else if *number < min_decryption_version {
+                        span.badge.look { "Below the minimum version" }
+                    } @else {
+                        span.badge { "Usable" }
+                    }
+                }
+                @if has_public_key {
+                    td {
+                        details.opens {
+                            summary { "Public key" }
+                            (output::render_copyable(json_str(version, "public_key")))
+                        }
+                    }
+                }
             }
         }
     };
+
     let mut headings = vec!["Version", "Created", "Status"];
     headings.extend(has_public_key.then_some("Public key"));
     html! {
         section {
             h2 { "Versions" }
-            @if json_field(key, "soft_deleted") == true { p { "This key is soft-deleted. It rejects every operation until it is restored." } }
+            @if json_field(key, "soft_deleted") == true {
+                p { "This key is soft-deleted. It rejects every operation until it is restored." }
+            }
             (listing::render_table("Versions", &headings, &rows))
             (pagination)
         }
@@ -191,7 +267,8 @@ fn render_versions(task: &TaskRequest, key: &Value) -> Markup {
 async fn rotate_key(task: &TaskRequest) -> PageResult {
     let confirmation = ConfirmationPage {
         question: format!("Rotate key {}?", task.name),
-        consequence: "Rotation adds a key version, which is then used to encrypt and sign. Older versions can still decrypt and verify. It cannot be undone.",
+        consequence: "Rotation adds a key version, which is then used to encrypt and sign. Older \
+                      versions can still decrypt and verify. It cannot be undone.",
         button_label: "Rotate",
         path: format!("{}/rotate", KEYS.item_path(task)),
         body: Some(json!({})),
@@ -210,6 +287,7 @@ async fn run_operation(task: &TaskRequest, operation: &TransitTaskOperation) -> 
         Some(_) => {}
         None => fields.push(CONTEXT.advanced()),
     }
+
     let title = format!("{} with {}", operation.label, task.name);
     let form = TaskForm::new(task, &title, operation.label, &fields);
     let mut body = form.submitted_body().await?;
@@ -218,6 +296,7 @@ async fn run_operation(task: &TaskRequest, operation: &TransitTaskOperation) -> 
             form::set_field(&mut body, name, STANDARD.encode(text));
         }
     }
+
     let path = format!("{}/{}", operation.name, task.name);
     let ApiResponse { body, .. } = form.post(&path, &body).await?;
     let actions = html! {
@@ -233,7 +312,9 @@ fn render_output(label: &str, name: &str, data: &Value) -> Markup {
     html! {
         dl.facts {
             dt { (label) } dd { (output::render_copyable(json_str(data, name))) }
-            @if let Some(version) = json_field(data, "key_version").as_u64() { dt { "Key version" } dd { (version) } }
+            @if let Some(version) = json_field(data, "key_version").as_u64() {
+                dt { "Key version" } dd { (version) }
+            }
         }
     }
 }

@@ -16,7 +16,8 @@ const USERS: TaskResource = TaskResource {
     title: "Users",
     noun: "user",
     description: "Users log in with a username and password.",
-    deletion_warning: "The user can no longer log in. Tokens that were already issued stay valid until they expire or are revoked.",
+    deletion_warning: "The user can no longer log in. Tokens that were already issued stay valid \
+                       until they expire or are revoked.",
     fields: user_fields,
     columns: &["token_policies", "token_ttl"],
     variants: None,

@@ -39,7 +39,8 @@ pub(super) struct Field {
 pub(super) const CLUSTER_ADDRESS: Field = Field {
     name: "primary_cluster_addr",
     label: "Cluster address for secondaries (optional)",
-    hint: "For example, a TCP load balancer in front of the cluster port. Defaults to the `cluster_addr` of every node.",
+    hint: "For example, a TCP load balancer in front of the cluster port. Defaults to the \
+           `cluster_addr` of every node.",
     kind: Kind::Text,
     is_required: false,
 };
@@ -53,10 +54,16 @@ impl Field {
         html! {
             div.field {
                 @if self.kind == Kind::Checkbox {
-                    label.tick { input type="checkbox" name=(name) checked[given.has(name)] aria-describedby=(hint); span { (self.label) } }
+                    label.tick {
+                        input type="checkbox" name=(name) checked[given.has(name)]
+                            aria-describedby=(hint);
+                        span { (self.label) }
+                    }
                 } @else {
                     label for=(name) { (self.label) }
-                    input.path id=(name) name=(name) type=(input_type) value=[value] required[self.is_required] autocomplete="off" autocapitalize="none" spellcheck="false" aria-describedby=(hint);
+                    input.path id=(name) name=(name) type=(input_type) value=[value]
+                        required[self.is_required] autocomplete="off" autocapitalize="none"
+                        spellcheck="false" aria-describedby=(hint);
                 }
                 p.hint id=(hint) { (page::inline_code(self.hint)) }
             }
@@ -103,7 +110,11 @@ impl Action {
         html! {
             div.choice {
                 p { (page::inline_code(self.effect)) }
-                a.button.danger[self.confirmation.is_some()] href=(with_query(address, &[("do", self.name)])) { (self.label) }
+                a.button.danger[self.confirmation.is_some()]
+                    href=(with_query(address, &[("do", self.name)]))
+                {
+                    (self.label)
+                }
             }
         }
     }
@@ -122,12 +133,22 @@ impl Action {
                 h1 { (self.label) }
                 p { (page::inline_code(self.effect)) }
                 (notice)
-                @if let Some(said) = refused { (page::alert(Severity::Error, &html! { b { "Request failed. " } (said.error_message()) })) }
+                @if let Some(said) = refused {
+                    (page::alert(Severity::Error, &html! {
+                        b { "Request failed. " }
+                        (said.error_message())
+                    }))
+                }
                 form method="post" action=(address) {
                     input type="hidden" name="do" value=(self.name);
                     @for field in self.fields { (field.shown(given)) }
                     @if let Some(text) = self.confirmation {
-                        div.field { label.tick { input type="checkbox" name="sure" required; span { (text) } } }
+                        div.field {
+                            label.tick {
+                                input type="checkbox" name="sure" required;
+                                span { (text) }
+                            }
+                        }
                     }
                     div.actions.after {
                         button.button.danger[is_destructive].main[!is_destructive] { (self.label) }

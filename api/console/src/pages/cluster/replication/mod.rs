@@ -15,7 +15,8 @@ pub(super) const TITLE: &str = "Disaster recovery";
 /// The heading and text that replace the status on a listener that withholds it.
 const WITHHELD: (&str, &str) = (
     "This listener does not show the replication status",
-    "It has the setting disable_replication_status_endpoints. Open the console on another listener, or use the CLI to change replication.",
+    "It has the setting disable_replication_status_endpoints. Open the console on another \
+     listener, or use the CLI to change replication.",
 );
 /// The page for users who are logged in.
 pub(super) const ADDRESS: &str = "/ui/cluster/replication";

@@ -36,7 +36,8 @@ const ENABLE_PRIMARY: Action = Action {
     name: "enable-primary",
     path: "sys/replication/dr/primary/enable",
     label: "Enable as primary",
-    effect: "The cluster keeps serving clients, and can issue activation tokens for secondaries. Writes that are in progress fail and must be retried.",
+    effect: "The cluster keeps serving clients, and can issue activation tokens for secondaries. \
+             Writes that are in progress fail and must be retried.",
     fields: &[CLUSTER_ADDRESS],
     confirmation: None,
 };
@@ -44,7 +45,8 @@ const PUBLIC_KEY: Action = Action {
     name: "public-key",
     path: "sys/replication/dr/secondary/generate-public-key",
     label: "Generate public key",
-    effect: "Optional, before you enable this cluster as a secondary: only this cluster can use an activation token that is issued for its key. A new key replaces the previous one.",
+    effect: "Optional, before you enable this cluster as a secondary: only this cluster can use an \
+             activation token that is issued for its key. A new key replaces the previous one.",
     fields: &[],
     confirmation: None,
 };
@@ -52,7 +54,9 @@ const ENABLE_SECONDARY: Action = Action {
     name: "enable-secondary",
     path: "sys/replication/dr/secondary/enable",
     label: "Enable as secondary",
-    effect: "The primary’s data replaces all data of this cluster, including its secrets, policies and tokens. The cluster stops serving clients, and nobody can log in until it is promoted.",
+    effect: "The primary’s data replaces all data of this cluster, including its secrets, policies \
+             and tokens. The cluster stops serving clients, and nobody can log in until it is \
+             promoted.",
     fields: &[Field {
         name: "token",
         label: "Activation token",
@@ -66,7 +70,8 @@ const ISSUE_TOKEN: Action = Action {
     name: "issue-token",
     path: "sys/replication/dr/primary/secondary-token",
     label: "Issue activation token",
-    effect: "The token activates one secondary, which then receives a copy of all data. It is shown only once.",
+    effect: "The token activates one secondary, which then receives a copy of all data. It is \
+             shown only once.",
     fields: &[
         SECONDARY_ID,
         Field {
@@ -97,7 +102,8 @@ const REVOKE: Action = Action {
     name: "revoke",
     path: "sys/replication/dr/primary/revoke-secondary",
     label: "Revoke secondary",
-    effect: "The secondary receives no more changes, and needs a new activation token to reconnect. It keeps the data that it has.",
+    effect: "The secondary receives no more changes, and needs a new activation token to \
+             reconnect. It keeps the data that it has.",
     fields: &[SECONDARY_ID],
     confirmation: Some("Yes, stop replicating to this secondary."),
 };
@@ -105,7 +111,9 @@ const DEMOTE: Action = Action {
     name: "demote",
     path: "sys/replication/dr/primary/demote",
     label: "Demote to secondary",
-    effect: "The cluster keeps its data, but stops serving clients at once, and nobody can log in. There is no service until a cluster is promoted, which needs a DR operation token, or a batch token that was created beforehand.",
+    effect: "The cluster keeps its data, but stops serving clients at once, and nobody can log in. \
+             There is no service until a cluster is promoted, which needs a DR operation token, or \
+             a batch token that was created beforehand.",
     fields: &[],
     confirmation: Some("Yes, stop serving clients."),
 };
@@ -113,7 +121,8 @@ const DISABLE: Action = Action {
     name: "disable",
     path: "sys/replication/dr/primary/disable",
     label: "Disable replication",
-    effect: "The cluster keeps serving clients, but forgets its secondaries. They keep the data that they have and receive no more, so later changes would be lost with this cluster.",
+    effect: "The cluster keeps serving clients, but forgets its secondaries. They keep the data \
+             that they have and receive no more, so later changes would be lost with this cluster.",
     fields: &[],
     confirmation: Some("Yes, stop replicating to all secondaries."),
 };
@@ -143,7 +152,7 @@ pub(crate) async fn show(user: ConsoleUser, QueryParams(query): QueryParams) -> 
     user.render_page(TITLE, NavigationArea::Cluster, &content)
 }
 
-/// The live part of the page.
+/// Renders the live region of the page.
 pub(crate) async fn state(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
     let (dr, backup_status) = join!(replication::status(&*user.api), user.get(backup::PATH));
     let now_ms = user.api.now_ms();
@@ -154,6 +163,7 @@ pub(crate) async fn state(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
             (backup::section(&backup_status, now_ms))
         });
     }
+
     let dr = user.require_success(dr)?;
     let actions = match dr.field("mode").as_str() {
         Some("primary") => ON_PRIMARY,
@@ -197,6 +207,7 @@ pub(crate) async fn change(user: ConsoleUser, FormBody(given): FormBody) -> Page
     if !said.is_ok() {
         return form(&user, action, &given, Some(&said));
     }
+
     let result = if action.name == ISSUE_TOKEN.name {
         activation_token(&said)
     } else if action.name == PUBLIC_KEY.name {
@@ -206,8 +217,13 @@ pub(crate) async fn change(user: ConsoleUser, FormBody(given): FormBody) -> Page
     } else {
         return Ok(Redirect::to(ADDRESS).into_response());
     };
+
     let content = html! {
-        div.card.narrow { (result) (page::warnings(&said.body)) p.after { a.button href=(ADDRESS) { "Done" } } }
+        div.card.narrow {
+            (result)
+            (page::warnings(&said.body))
+            p.after { a.button href=(ADDRESS) { "Done" } }
+        }
     };
     user.render_page(TITLE, NavigationArea::Cluster, &content)
 }
@@ -217,7 +233,12 @@ fn activation_token(said: &ApiResponse) -> Markup {
     let token = said.field("token").as_str().unwrap_or(wrapped);
     html! {
         h1 { "Activation token" }
-        p { "The token is shown only once, and grants a copy of all data. On the other cluster, choose " b { "Enable as secondary" } ", or " b { "Update primary" } " if it is a secondary already." }
+        p {
+            "The token is shown only once, and grants a copy of all data. On the other cluster, \
+             choose "
+            b { "Enable as secondary" } ", or " b { "Update primary" }
+            " if it is a secondary already."
+        }
         div.after { (page::masked_value("activation token", token)) }
     }
 }

@@ -28,7 +28,8 @@ const STANDING: &str = "DR secondary";
 const OPERATION_TOKEN: Field = Field {
     name: "dr_operation_token",
     label: "DR operation token",
-    hint: "Generate one with `strongroom operator generate-root -dr-token`, or use a batch token of the primary whose policy allows this operation. The console does not store it.",
+    hint: "Generate one with `strongroom operator generate-root -dr-token`, or use a batch token \
+           of the primary whose policy allows this operation. The console does not store it.",
     kind: Kind::Token,
     is_required: true,
 };
@@ -37,14 +38,17 @@ const PROMOTE: Action = Action {
     name: "promote",
     path: "sys/replication/dr/secondary/promote",
     label: "Promote to primary",
-    effect: "The cluster starts serving clients. A primary that can be reached first stops serving, and sends its last writes. Otherwise those are lost, and it may keep accepting writes.",
+    effect: "The cluster starts serving clients. A primary that can be reached first stops \
+             serving, and sends its last writes. Otherwise those are lost, and it may keep \
+             accepting writes.",
     fields: &[
         OPERATION_TOKEN,
         CLUSTER_ADDRESS,
         Field {
             name: "force",
             label: "Force the promotion",
-            hint: "Promotes without waiting for the primary’s last writes, and even if another cluster has already been promoted. Writes that this cluster lacks are lost.",
+            hint: "Promotes without waiting for the primary’s last writes, and even if another \
+                   cluster has already been promoted. Writes that this cluster lacks are lost.",
             kind: Kind::Checkbox,
             is_required: false,
         },
@@ -55,7 +59,9 @@ const UPDATE_PRIMARY: Action = Action {
     name: "update-primary",
     path: "sys/replication/dr/secondary/update-primary",
     label: "Update primary",
-    effect: "Connects to a new primary, or to other addresses of the current one. Writes that only this cluster has are replaced, after its leader has saved a snapshot in `replaced/` in its data directory.",
+    effect: "Connects to a new primary, or to other addresses of the current one. Writes that only \
+             this cluster has are replaced, after its leader has saved a snapshot in `replaced/` \
+             in its data directory.",
     fields: &[
         OPERATION_TOKEN,
         Field {
@@ -94,15 +100,18 @@ pub(crate) async fn show(QueryParams(query): QueryParams, parts: Parts) -> PageR
         return Ok(without_status(&dr));
     }
     if dr.field("mode") == "unknown" {
-        let text = "This node is sealed, or is switching to a full copy from its primary. Reload the page in a moment, or go to the home page for the seal status.";
+        let text = "This node is sealed, or is switching to a full copy from its primary. Reload \
+                    the page in a moment, or go to the home page for the seal status.";
         return Ok(page::message_page("The replication status is unknown", text).into_response());
     }
     if !replication::is_secondary(&dr) {
         return Ok(Redirect::to(ADDRESS).into_response());
     }
+
     if let Some(action) = Action::chosen(ACTIONS, &query) {
         return Ok(form(action, &dr, &FormParams::default(), None).into_response());
     }
+
     let content = html! {
         (status::summary(&dr, api.now_ms()))
         (status::peers(&dr, false))
@@ -110,8 +119,14 @@ pub(crate) async fn show(QueryParams(query): QueryParams, parts: Parts) -> PageR
             (status::facts(&dr))
             section {
                 h2 { "No login on a secondary" }
-                p { "This cluster holds a copy of the primary’s data and serves no clients until it is promoted. To work with secrets, log in on the primary." }
-                p.after { "To check this cluster’s own continuous backup, read " code { "sys/storage/raft/backup/status" } " with a DR operation token." }
+                p {
+                    "This cluster holds a copy of the primary’s data and serves no clients until \
+                     it is promoted. To work with secrets, log in on the primary."
+                }
+                p.after {
+                    "To check this cluster’s own continuous backup, read "
+                    code { "sys/storage/raft/backup/status" } " with a DR operation token."
+                }
                 p.after { a.button href=(SECONDARY_ADDRESS) { "Refresh status" } }
             }
         }
@@ -147,6 +162,7 @@ pub(crate) async fn change(parts: Parts, FormBody(given): FormBody) -> PageResul
         let content = page::message_page("This node is not serving as a DR secondary", text);
         return Ok((StatusCode::CONFLICT, content).into_response());
     }
+
     let said = match action.body(&given) {
         Ok(body) => calls::send(&*api, None, ApiMethod::Post, action.path, Some(&body)).await,
         Err(refused) => refused,
@@ -158,10 +174,14 @@ pub(crate) async fn change(parts: Parts, FormBody(given): FormBody) -> PageResul
     if action.name != PROMOTE.name {
         return Ok(Redirect::to(SECONDARY_ADDRESS).into_response());
     }
+
     let content = html! {
         div.card.narrow {
             h1 { "This cluster is the primary" }
-            p { "Direct clients to this cluster. It has no secondary yet: log in as on the former primary, and issue an activation token for each other cluster." }
+            p {
+                "Direct clients to this cluster. It has no secondary yet: log in as on the former \
+                 primary, and issue an activation token for each other cluster."
+            }
             (page::warnings(&said.body))
             p.after { a.button.main href=(ADDRESS) { "Continue" } }
         }
@@ -177,7 +197,13 @@ mod tests {
     use crate::testing::{MockConsoleApi, visit};
 
     fn secondary() -> MockConsoleApi {
-        let status = json!({ "data": { "mode": "secondary", "last_error": "<i>refused", "primaries": [{ "api_address": "<i>east" }] } });
+        let status = json!({
+            "data": {
+                "mode": "secondary",
+                "last_error": "<i>refused",
+                "primaries": [{ "api_address": "<i>east" }],
+            },
+        });
         MockConsoleApi::default().with_response(ApiMethod::Get, "sys/replication/dr/status", status)
     }
 
@@ -194,7 +220,11 @@ mod tests {
         let (response, page, api) = visit(secondary(), "POST", SECONDARY_ADDRESS, form).await;
         assert_eq!(response.status(), StatusCode::FORBIDDEN);
         assert!(page.contains("a:1, b:2") && !page.contains("SECRET"));
-        let sent = json!({ "dr_operation_token": "SECRET1", "token": "SECRET2", "update_primary_addrs": ["a:1", "b:2"] });
+        let sent = json!({
+            "dr_operation_token": "SECRET1",
+            "token": "SECRET2",
+            "update_primary_addrs": ["a:1", "b:2"],
+        });
         assert_eq!(api.requests.lock().unwrap().last().unwrap().2, sent);
     }
 }

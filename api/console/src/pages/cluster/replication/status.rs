@@ -1,4 +1,4 @@
-//! The response of `sys/replication/dr/status` for people: a summary with the next step, the peers, and the details.
+//! Renders the response of `sys/replication/dr/status`: a summary with the next step, the peers, and the details.
 
 use maud::{Markup, html};
 use serde_json::Value;
@@ -45,50 +45,115 @@ fn lag(value: &Value) -> String {
     }
 }
 
-#[rustfmt::skip]
 fn of_primary(dr: &ApiResponse) -> Verdict {
     if list(dr, "known_secondaries").is_empty() {
-        (Severity::Warning, "This primary has no secondary.", "Issue an activation token, and use it on the other cluster.")
+        (
+            Severity::Warning,
+            "This primary has no secondary.",
+            "Issue an activation token, and use it on the other cluster.",
+        )
     } else if has_disconnected(list(dr, "secondaries")) {
-        (Severity::Error, "A secondary is not connected.", "Check that it is running and can reach this cluster’s cluster port. Its own console shows the error.")
+        (
+            Severity::Error,
+            "A secondary is not connected.",
+            "Check that it is running and can reach this cluster’s cluster port. Its own console \
+             shows the error.",
+        )
     } else if number(dr.field("lag_ms")) > HIGH_LAG_MS {
-        (Severity::Warning, "A secondary is lagging.", "Unless it is receiving a full copy, check the network, and its disks and HSM.")
+        (
+            Severity::Warning,
+            "A secondary is lagging.",
+            "Unless it is receiving a full copy, check the network, and its disks and HSM.",
+        )
     } else {
-        (Severity::Success, "Every secondary is connected.", "No action is needed. For a planned switchover, run `strongroom operator dr switchover`.")
+        (
+            Severity::Success,
+            "Every secondary is connected.",
+            "No action is needed. For a planned switchover, run `strongroom operator dr \
+             switchover`.",
+        )
     }
 }
 
-#[rustfmt::skip]
 fn of_secondary(dr: &ApiResponse) -> Verdict {
     let has_primary = !list(dr, "primaries").is_empty();
     if !has_primary && dr.field("superseded") == true {
-        (Severity::Error, "Another cluster has been promoted.", "Issue an activation token on the new primary, and choose “Update primary” here.")
+        (
+            Severity::Error,
+            "Another cluster has been promoted.",
+            "Issue an activation token on the new primary, and choose “Update primary” here.",
+        )
     } else if !has_primary {
-        (Severity::Error, "This secondary has no primary.", "Promote another secondary and then choose “Update primary” here, or promote this cluster.")
+        (
+            Severity::Error,
+            "This secondary has no primary.",
+            "Promote another secondary and then choose “Update primary” here, or promote this \
+             cluster.",
+        )
     } else if word(dr, "state") == "merkle-sync" {
-        (Severity::Warning, "This secondary is receiving a full copy.", "Wait until the copy is complete.")
+        (
+            Severity::Warning,
+            "This secondary is receiving a full copy.",
+            "Wait until the copy is complete.",
+        )
     } else if dr.field("superseded") == true {
-        (Severity::Error, "This secondary lacks the data of the promoted cluster.", "If it follows the new primary, wait until it receives changes. Otherwise, choose “Update primary”.")
+        (
+            Severity::Error,
+            "This secondary lacks the data of the promoted cluster.",
+            "If it follows the new primary, wait until it receives changes. Otherwise, choose \
+             “Update primary”.",
+        )
     } else if dr.field("drained") == true {
-        (Severity::Warning, "The primary has been demoted.", "Promote this cluster. If another cluster has been promoted, choose “Update primary” instead.")
+        (
+            Severity::Warning,
+            "The primary has been demoted.",
+            "Promote this cluster. If another cluster has been promoted, choose “Update primary” \
+             instead.",
+        )
     } else if has_disconnected(list(dr, "primaries")) {
-        (Severity::Error, "The primary is not connected.", "Check the primary and the network to its cluster port. Promote this cluster only if the primary is lost.")
+        (
+            Severity::Error,
+            "The primary is not connected.",
+            "Check the primary and the network to its cluster port. Promote this cluster only if \
+             the primary is lost.",
+        )
     } else if word(dr, "state") != "stream-wals" {
-        (Severity::Warning, "This secondary is not receiving changes.", "It retries automatically. If that takes long, check the last error and the server log.")
+        (
+            Severity::Warning,
+            "This secondary is not receiving changes.",
+            "It retries automatically. If that takes long, check the last error and the server \
+             log.",
+        )
     } else if number(dr.field("lag_ms")) > HIGH_LAG_MS {
-        (Severity::Warning, "This secondary is lagging.", "Check the network, this cluster’s disks and HSM, and the clocks of both clusters.")
+        (
+            Severity::Warning,
+            "This secondary is lagging.",
+            "Check the network, this cluster’s disks and HSM, and the clocks of both clusters.",
+        )
     } else {
-        (Severity::Success, "This secondary is following its primary.", "No action is needed.")
+        (
+            Severity::Success,
+            "This secondary is following its primary.",
+            "No action is needed.",
+        )
     }
 }
 
-#[rustfmt::skip]
 fn verdict(dr: &ApiResponse) -> Verdict {
     match word(dr, "mode") {
         "primary" => of_primary(dr),
         "secondary" => of_secondary(dr),
-        "disabled" => (Severity::Warning, "DR replication is disabled.", "To keep a copy at another site, enable the cluster that has the data as the primary, and a new cluster as its secondary."),
-        _ => (Severity::Error, "The replication status is unknown.", "Unseal this node, or use another one."),
+        "disabled" => (
+            Severity::Warning,
+            "DR replication is disabled.",
+            "To keep a copy at another site, enable the cluster that has the data as the primary, \
+             and a new cluster as its secondary.",
+        ),
+        _ => (
+            Severity::Error,
+            "The replication status is unknown.",
+            "Unseal this node, or use another one.",
+        ),
     }
 }
 
@@ -97,21 +162,32 @@ pub(super) fn summary(dr: &ApiResponse, now_ms: u64) -> Markup {
     let (mood, heading, next) = verdict(dr);
     let error = word(dr, "last_error");
     html! {
-        div.head { div { h1 { (heading) } p.soft { "Disaster recovery, " (text::render_unix_ms(now_ms)) } } }
-        @if dr.field("former_primary_unconfirmed") == true {
-            (page::alert(Severity::Error, &html! { b { "The former primary has not confirmed its demotion. " } "If it is running, it may still accept writes. Stop it, or keep clients away from it." }))
+        div.head {
+            div { h1 { (heading) } p.soft { "Disaster recovery, " (text::render_unix_ms(now_ms)) } }
         }
-        @if !error.is_empty() { (page::alert(Severity::Error, &html! { b { "Last error: " } (error) })) }
+        @if dr.field("former_primary_unconfirmed") == true {
+            (page::alert(Severity::Error, &html! {
+                b { "The former primary has not confirmed its demotion. " }
+                "If it is running, it may still accept writes. Stop it, or keep clients away from \
+                 it."
+            }))
+        }
+        @if !error.is_empty() {
+            (page::alert(Severity::Error, &html! { b { "Last error: " } (error) }))
+        }
         (page::alert(mood, &page::inline_code(next)))
     }
 }
 
-/// What a promotion would lose.
+/// An alert that says what a promotion would lose.
 pub(super) fn loss(dr: &ApiResponse) -> Markup {
     let (mood, content) = if dr.field("superseded") == true {
         (
             Severity::Error,
-            html! { "Another cluster has been promoted. This cluster may lack the writes that it has accepted since, so only a forced promotion is possible." },
+            html! {
+                "Another cluster has been promoted. This cluster may lack the writes that it has \
+                 accepted since, so only a forced promotion is possible."
+            },
         )
     } else if dr.field("promotable") != true {
         (
@@ -121,23 +197,30 @@ pub(super) fn loss(dr: &ApiResponse) -> Markup {
     } else if dr.field("drained") == true {
         (
             Severity::Success,
-            html! { "This cluster has every write of the demoted primary. A promotion loses nothing." },
+            html! {
+                "This cluster has every write of the demoted primary. A promotion loses nothing."
+            },
         )
     } else if list(dr, "primaries").is_empty() {
         (
             Severity::Warning,
-            html! { "This cluster has no primary. Make sure that no other cluster has been promoted." },
+            html! {
+                "This cluster has no primary. Make sure that no other cluster has been promoted."
+            },
         )
     } else {
         (
             Severity::Warning,
-            html! { "This copy is " (lag(dr.field("lag_ms"))) " behind. If the primary cannot be reached, a promotion loses its later writes." },
+            html! {
+                "This copy is " (lag(dr.field("lag_ms")))
+                " behind. If the primary cannot be reached, a promotion loses its later writes."
+            },
         )
     };
     page::alert(mood, &content)
 }
 
-/// The details.
+/// Renders the mode, state and addresses of replication.
 pub(super) fn facts(dr: &ApiResponse) -> Markup {
     let mode = match word(dr, "mode") {
         "primary" => "Primary",
@@ -161,17 +244,25 @@ pub(super) fn facts(dr: &ApiResponse) -> Markup {
         ("Address for secondaries", word(dr, "primary_cluster_addr")),
         ("Addresses of the primary", addresses.as_str()),
     ];
+
     html! {
         section {
             h2 { "Replication" }
             dl.facts {
                 dt { "Mode" } dd { (mode) }
                 @if !state.is_empty() {
-                    dt { "State" } dd { (state) @if records > 0 { ": " (text::format_number(records)) " records" } }
+                    dt { "State" }
+                    dd {
+                        (state)
+                        @if records > 0 { ": " (text::format_number(records)) " records" }
+                    }
                     dt { "Epoch" } dd { (number(dr.field("epoch"))) }
-                    dt { "Last log index" } dd { (text::format_number(number(dr.field("last_wal")))) }
+                    dt { "Last log index" }
+                    dd { (text::format_number(number(dr.field("last_wal")))) }
                 }
-                @for (label, value) in optional { @if !value.is_empty() { dt { (label) } dd.path { (value) } } }
+                @for (label, value) in optional {
+                    @if !value.is_empty() { dt { (label) } dd.path { (value) } }
+                }
             }
             @if is_secondary(dr) { (loss(dr)) }
         }
@@ -189,10 +280,21 @@ pub(super) fn peers(dr: &ApiResponse, may_revoke: bool) -> Markup {
                 div.scroll #peers tabindex="0" role="region" aria-label="Peer status" {
                     table.listing {
                         caption.unseen { "Status of each peer" }
-                        thead { tr {
-                            @for title in ["Peer", "Connection", "Lag", "Replicated index", "Last heartbeat", "API address"] { th scope="col" { (title) } }
-                            @if may_revoke { th scope="col" { span.unseen { "Action" } } }
-                        } }
+                        thead {
+                            tr {
+                                @for title in [
+                                    "Peer",
+                                    "Connection",
+                                    "Lag",
+                                    "Replicated index",
+                                    "Last heartbeat",
+                                    "API address",
+                                ] {
+                                    th scope="col" { (title) }
+                                }
+                                @if may_revoke { th scope="col" { span.unseen { "Action" } } }
+                            }
+                        }
                         tbody { @for peer in peers { (row(peer, may_revoke)) } }
                     }
                 }
@@ -208,16 +310,26 @@ fn row(peer: &Value, may_revoke: bool) -> Markup {
         tr {
             @if id.is_empty() { td { "Primary" } } @else { td.path { (id) } }
             td {
-                @if connection == "connected" { "Connected" }
-                @else if connection == "pending" { b.look { "Not activated" } }
-                @else { b.act { "Disconnected" } }
+                @if connection == "connected" {
+                    "Connected"
+                } @else if connection == "pending" {
+                    b.look { "Not activated" }
+                } @else {
+                    b.act { "Disconnected" }
+                }
             }
             td { @if connection != "pending" { (lag(json_field(peer, "lag_ms"))) } }
             td { (text::format_number(number(json_field(peer, "last_remote_wal")))) }
             td { (text::render_time(json_str(peer, "last_heartbeat"))) }
             td.path { (json_str(peer, "api_address")) }
             @if may_revoke {
-                td.num { a.button.slim.danger id={ "revoke-" (id) } href=(with_query(ADDRESS, &[("do", "revoke"), ("id", id)])) { "Revoke" span.unseen { " " (id) } } }
+                td.num {
+                    a.button.slim.danger id={ "revoke-" (id) }
+                        href=(with_query(ADDRESS, &[("do", "revoke"), ("id", id)]))
+                    {
+                        "Revoke" span.unseen { " " (id) }
+                    }
+                }
             }
         }
     }

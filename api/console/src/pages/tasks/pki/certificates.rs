@@ -52,8 +52,10 @@ fn matches_filter(entry: &CertificateInventoryEntry, filter: &str, now_ms: u64) 
 }
 
 fn render_filtered_list(task: &TaskRequest, inventory: &CertificateInventory) -> Markup {
-    let (raw_search_term, filter) = (task.query.get("find"), task.query.get("show"));
-    let (search_term, now_ms) = (raw_search_term.trim().loose_case(), task.user.api.now_ms());
+    let raw_search_term = task.query.get("find");
+    let filter = task.query.get("show");
+    let search_term = raw_search_term.trim().loose_case();
+    let now_ms = task.user.api.now_ms();
     let entries = inventory.entries.iter();
     let entries = entries
         .filter(|entry| matches_filter(entry, filter, now_ms) && entry.matches(&search_term));
@@ -62,16 +64,35 @@ fn render_filtered_list(task: &TaskRequest, inventory: &CertificateInventory) ->
     html! {
         (inventory.render_warnings(task))
         form.filter method="get" action=(task.current_url()) role="search" {
-            div { label for="find" { "Name or serial number" } input #find type="search" name="find" value=(raw_search_term); }
+            div {
+                label for="find" { "Name or serial number" }
+                input #find type="search" name="find" value=(raw_search_term);
+            }
             div {
                 label for="show" { "Status" }
-                select #show name="show" { @for (value, label) in FILTERS { option value=(value) selected[value == filter] { (label) } } }
+                select #show name="show" {
+                    @for (value, label) in FILTERS {
+                        option value=(value) selected[value == filter] { (label) }
+                    }
+                }
             }
             button.button { "Filter" }
         }
-        @if page_entries.is_empty() { p { "No certificates found." } } @else { (inventory::render_table(task, page_entries)) (pagination) }
+        @if page_entries.is_empty() {
+            p { "No certificates found." }
+        } @else {
+            (inventory::render_table(task, page_entries))
+            (pagination)
+        }
         @if let Some(after) = &inventory.next_cursor {
-            p.after { a href=(with_query(&task.current_url(), &[("find", raw_search_term), ("show", filter), ("after", after.as_str())])) { "Next batch" } }
+            p.after {
+                a href=(with_query(
+                    &task.current_url(),
+                    &[("find", raw_search_term), ("show", filter), ("after", after.as_str())],
+                )) {
+                    "Next batch"
+                }
+            }
         }
     }
 }
@@ -89,10 +110,8 @@ async fn load(task: &TaskRequest) -> Result<(CertificateSummary, ApiResponse), E
 pub(super) async fn show(task: &TaskRequest) -> PageResult {
     let (certificate, response) = load(task).await?;
     let data = json_field(&response.body, "data");
-    let (pem, revoked_at) = (
-        json_str(data, "certificate"),
-        json_str(data, "revocation_time_rfc3339"),
-    );
+    let pem = json_str(data, "certificate");
+    let revoked_at = json_str(data, "revocation_time_rfc3339");
     let is_revoked = json_field(data, "revocation_time")
         .as_u64()
         .is_some_and(|time| time > 0);
@@ -105,7 +124,8 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
     };
     let content = html! {
         dl.facts {
-            dt { "Status" } dd { (x509::render_status(certificate.not_after_ms, is_revoked, now_ms)) }
+            dt { "Status" }
+            dd { (x509::render_status(certificate.not_after_ms, is_revoked, now_ms)) }
             @if is_revoked { dt { "Revoked" } dd { (text::render_time(revoked_at)) } }
             (certificate.render_fields())
             dt { "Certificate" } dd { (x509::render_pem(pem)) }
@@ -118,12 +138,14 @@ pub(super) async fn revoke(task: &TaskRequest) -> PageResult {
     let (certificate, _) = load(task).await?;
     let serial = &certificate.serial;
     let effect = if certificate.is_ca {
-        "This is a CA certificate: clients that check its status also reject every certificate that it has issued."
+        "This is a CA certificate: clients that check its status also reject every certificate \
+         that it has issued."
     } else {
         "Clients that check the CRL or OCSP then reject it."
     };
     let consequence = format!(
-        "The certificate with serial number `{serial}` is revoked. {effect} A revocation cannot be undone."
+        "The certificate with serial number `{serial}` is revoked. {effect} A revocation cannot be \
+         undone."
     );
     let confirmation = ConfirmationPage {
         question: format!("Revoke {}?", certificate.name()),

@@ -36,13 +36,13 @@ pub(super) struct CertificateInventoryEntry {
 }
 
 impl CertificateInventoryEntry {
-    /// Whether it is valid at `now`, but not `days` later.
+    /// Whether it is valid at `now_ms`, but not `days` later.
     pub(super) fn expires_within(&self, days: u64, now_ms: u64) -> bool {
         let end_ms = now_ms.saturating_add(days.saturating_mul(SECONDS_PER_DAY * 1_000));
         !self.is_revoked && (now_ms..=end_ms).contains(&self.not_after_ms)
     }
 
-    /// Whether a name or the serial number contains the lowercase text `wanted`.
+    /// Whether a name or the serial number contains the lowercase `search_term`.
     pub(super) fn matches(&self, search_term: &str) -> bool {
         let mut names = [&self.serial, &self.common_name]
             .into_iter()
@@ -73,11 +73,13 @@ impl CertificateInventory {
         else {
             return Ok(None);
         };
+
         let mut serials = listed.keys();
         let has_more = serials.len() > BATCH_SIZE;
         serials.truncate(BATCH_SIZE);
         let revoked =
             load_revoked_serials(task, after, serials.last().map_or("", String::as_str)).await?;
+
         let entry = |serial: &String| {
             let info = listed.field("key_info").get(serial)?;
             let dns_names = json_strings(json_field(info, "dns_names"));
@@ -92,6 +94,7 @@ impl CertificateInventory {
             })
         };
         let mut entries: Vec<_> = serials.iter().filter_map(entry).collect();
+
         let now_ms = task.user.api.now_ms();
         entries.sort_by_key(|entry| {
             (
@@ -99,9 +102,10 @@ impl CertificateInventory {
                 entry.not_after_ms.abs_diff(now_ms),
             )
         });
+        let next_cursor = if has_more { serials.pop() } else { None };
         Ok(Some(Self {
             entries,
-            next_cursor: serials.pop().filter(|_| has_more),
+            next_cursor,
             is_partial: has_more || !after.is_empty(),
             knows_revocations: revoked.is_some(),
         }))
@@ -112,12 +116,14 @@ impl CertificateInventory {
         html! {
             @if self.is_partial {
                 (page::alert(Severity::Warning, &html! {
-                    "This mount stores more than " (text::format_number(BATCH_SIZE as u64)) " certificates. This list covers one batch of them, by serial number."
+                    "This mount stores more than " (text::format_number(BATCH_SIZE as u64))
+                    " certificates. This list covers one batch of them, by serial number."
                 }))
             }
             @if !self.knows_revocations {
                 (page::alert(Severity::Warning, &html! {
-                    "Revoked certificates are not marked: that needs the " code { "list" } " capability on " code { (task.api_path("certs/revoked")) } "."
+                    "Revoked certificates are not marked: that needs the " code { "list" }
+                    " capability on " code { (task.api_path("certs/revoked")) } "."
                 }))
             }
         }
@@ -131,7 +137,8 @@ async fn load_revoked_serials(
     last: &str,
 ) -> Result<Option<BTreeSet<String>>, EarlyResponse> {
     let limit = BATCH_SIZE.to_string();
-    let (mut revoked_serials, mut after) = (BTreeSet::new(), after.to_owned());
+    let mut revoked_serials = BTreeSet::new();
+    let mut after = after.to_owned();
     // Revocations can outlive their stored certificates, so one request may not reach `last`.
     while after.as_str() < last {
         let query = [("after", after.as_str()), ("limit", limit.as_str())];
@@ -154,12 +161,24 @@ pub(super) fn render_table(task: &TaskRequest, entries: &[&CertificateInventoryE
     let rows = html! {
         @for entry in entries {
             tr {
-                td.path { a href=(task.section_url("certificates", &entry.serial)) { @if entry.common_name.is_empty() { (entry.serial) } @else { (entry.common_name) } } }
+                td.path {
+                    a href=(task.section_url("certificates", &entry.serial)) {
+                        @if entry.common_name.is_empty() {
+                            (entry.serial)
+                        } @else {
+                            (entry.common_name)
+                        }
+                    }
+                }
                 td.path {
                     @for name in entry.dns_names.iter().take(MAX_SHOWN_NAMES) { div { (name) } }
-                    @if entry.dns_names.len() > MAX_SHOWN_NAMES { div.soft { "and " (entry.dns_names.len() - MAX_SHOWN_NAMES) " more" } }
+                    @if entry.dns_names.len() > MAX_SHOWN_NAMES {
+                        div.soft { "and " (entry.dns_names.len() - MAX_SHOWN_NAMES) " more" }
+                    }
                 }
-                td.path.soft title=(entry.serial) { (entry.serial.get(..11).unwrap_or(&entry.serial)) "…" }
+                td.path.soft title=(entry.serial) {
+                    (entry.serial.get(..11).unwrap_or(&entry.serial)) "…"
+                }
                 td { (text::render_unix_ms(entry.not_after_ms)) }
                 td { (x509::render_status(entry.not_after_ms, entry.is_revoked, now_ms)) }
             }

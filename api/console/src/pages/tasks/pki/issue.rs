@@ -22,19 +22,34 @@ use crate::{
     request::outcome::PageResult,
 };
 
-#[rustfmt::skip]
 const FIELDS: [TaskField; 8] = [
-    TaskField::new("role", "Role", InputKind::ServerChoice(ChoiceSource::MountListing("roles"))).hint("The role limits the names and the validity.").required(),
-    TaskField::new("common_name", "Common name", InputKind::Text).hint("Such as `www.example.com`. A host name is also added as a SAN."),
-    TaskField::new("alt_names", "DNS and email SANs", InputKind::List).hint("Further names, one per line."),
+    TaskField::new(
+        "role",
+        "Role",
+        InputKind::ServerChoice(ChoiceSource::MountListing("roles")),
+    )
+    .hint("The role limits the names and the validity.")
+    .required(),
+    TaskField::new("common_name", "Common name", InputKind::Text)
+        .hint("Such as `www.example.com`. A host name is also added as a SAN."),
+    TaskField::new("alt_names", "DNS and email SANs", InputKind::List)
+        .hint("Further names, one per line."),
     TaskField::new("ip_sans", "IP SANs", InputKind::List).hint("One address per line."),
     TaskField::new("ttl", "Validity", InputKind::Duration).when_empty("the role’s default"),
-    TaskField::new("csr", "CSR", InputKind::Multiline).hint("A certificate signing request in PEM format, to keep the private key to yourself.").when_empty("the server generates a key").advanced(),
-    TaskField::new("uri_sans", "URI SANs", InputKind::List).hint("One URI per line.").advanced(),
-    TaskField::new("key_type", "Key type", InputKind::KeyTypeAndBits(KEY_TYPES)).hint("Only for a role that allows any key type.").when_empty("the role’s key type").advanced(),
+    TaskField::new("csr", "CSR", InputKind::Multiline)
+        .hint("A certificate signing request in PEM format, to keep the private key to yourself.")
+        .when_empty("the server generates a key")
+        .advanced(),
+    TaskField::new("uri_sans", "URI SANs", InputKind::List)
+        .hint("One URI per line.")
+        .advanced(),
+    TaskField::new("key_type", "Key type", InputKind::KeyTypeAndBits(KEY_TYPES))
+        .hint("Only for a role that allows any key type.")
+        .when_empty("the role’s key type")
+        .advanced(),
 ];
 
-/// The address of the form, with `role` selected unless it is empty.
+/// The URL of the form, with `role` selected unless it is empty.
 pub(super) fn issue_url(task: &TaskRequest, role: &str) -> String {
     with_query(
         &task.section_url("certificates", ""),
@@ -69,26 +84,48 @@ pub(super) async fn serve(task: &TaskRequest) -> PageResult {
 
 fn render_issued_certificate(task: &TaskRequest, response: &ApiResponse, role: &str) -> PageResult {
     let data = json_field(&response.body, "data");
-    let (pem, private_key) = (json_str(data, "certificate"), json_str(data, "private_key"));
+    let pem = json_str(data, "certificate");
+    let private_key = json_str(data, "private_key");
     let chain = json_strings(json_field(data, "ca_chain")).join("\n");
     // The key must reach the user even if the certificate cannot be parsed.
     let certificate = CertificateSummary::parse(pem).unwrap_or_default();
     let name = certificate.name();
     let content = html! {
-        @if !private_key.is_empty() { (page::alert(Severity::Warning, &html! { "Download the private key before you leave this page. The server does not store it." })) }
+        @if !private_key.is_empty() {
+            (page::alert(Severity::Warning, &html! {
+                "Download the private key before you leave this page. The server does not store it."
+            }))
+        }
         @if !json_str(&response.body, "lease_id").is_empty() {
-            (page::alert(Severity::Warning, &html! { "The role attaches a lease to the certificate. Revoking the token of this session, as a logout can, revokes the certificate." }))
+            (page::alert(Severity::Warning, &html! {
+                "The role attaches a lease to the certificate. Revoking the token of this session, \
+                 as a logout can, revokes the certificate."
+            }))
         }
         (page::warnings(&response.body))
         div.actions.about {
             (output::render_download_button(task, "Download certificate", name, pem))
-            @if !private_key.is_empty() { (output::render_download_button(task, "Download private key", &format!("{name}-key"), private_key)) }
-            (output::render_download_button(task, "Download CA chain", &format!("{name}-chain"), &chain))
+            @if !private_key.is_empty() {
+                (output::render_download_button(
+                    task,
+                    "Download private key",
+                    &format!("{name}-key"),
+                    private_key,
+                ))
+            }
+            (output::render_download_button(
+                task,
+                "Download CA chain",
+                &format!("{name}-chain"),
+                &chain,
+            ))
         }
         dl.facts {
             (certificate.render_fields())
             dt { "Certificate" } dd { (x509::render_pem(pem)) }
-            @if !private_key.is_empty() { dt { "Private key" } dd { (page::masked_value("private key", private_key)) } }
+            @if !private_key.is_empty() {
+                dt { "Private key" } dd { (page::masked_value("private key", private_key)) }
+            }
         }
     };
     let actions = html! { a.button href=(issue_url(task, role)) { "Issue another" } };

@@ -28,14 +28,27 @@ pub(super) async fn render_table(task: &TaskRequest, listed: &ApiResponse) -> Ma
     let rows = html! {
         @for (id, issuer) in ids.iter().zip(&issuers) {
             @let info = json_field(listed.field("key_info"), id);
-            @let certificate = CertificateSummary::parse(json_str(json_field(&issuer.body, "data"), "certificate"));
+            @let certificate = CertificateSummary::parse(
+                json_str(json_field(&issuer.body, "data"), "certificate"),
+            );
             tr {
-                td.path { a href=(task.section_url("issuers", id)) { (certificate.as_ref().map_or(id.as_str(), CertificateSummary::name)) } }
+                td.path {
+                    a href=(task.section_url("issuers", id)) {
+                        (certificate.as_ref().map_or(id.as_str(), CertificateSummary::name))
+                    }
+                }
                 td.path { (json_str(info, "issuer_name")) }
                 td { @if let Some(certificate) = &certificate { (certificate.ca_type()) } }
-                td { @if let Some(certificate) = &certificate { (text::render_unix_ms(certificate.not_after_ms)) " " (x509::render_expiry_warning(certificate.not_after_ms, now_ms)) } }
                 td {
-                    @if json_field(info, "is_default") == true { span.badge.sound { "Default" } " " }
+                    @if let Some(certificate) = &certificate {
+                        (text::render_unix_ms(certificate.not_after_ms)) " "
+                        (x509::render_expiry_warning(certificate.not_after_ms, now_ms))
+                    }
+                }
+                td {
+                    @if json_field(info, "is_default") == true {
+                        span.badge.sound { "Default" } " "
+                    }
                     @if json_str(info, "key_id").is_empty() { span.badge.soft { "No private key" } }
                 }
             }

@@ -29,30 +29,49 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
         .user
         .require_success(task.get(&format!("issuer/{}/json", task.name)).await)?;
     let data = json_field(&response.body, "data");
-    let (id, pem) = (json_str(data, "issuer_id"), json_str(data, "certificate"));
+    let id = json_str(data, "issuer_id");
+    let pem = json_str(data, "certificate");
     let certificate = CertificateSummary::parse(pem).ok_or_else(|| task.not_found())?;
     let chain: Vec<_> = json_strings(json_field(data, "ca_chain"))
         .into_iter()
         .map(str::trim)
         .collect();
+
     let listed = issuer_list::list_issuers(task).await?;
     let info = json_field(listed.field("key_info"), id);
-    let (is_default, has_key) = (
-        json_field(info, "is_default") == true,
-        !json_str(info, "key_id").is_empty(),
-    );
+    let is_default = json_field(info, "is_default") == true;
+    let has_key = !json_str(info, "key_id").is_empty();
     let may_make_default = has_key && !is_default && task.may_write("config/issuers").await;
+
     let name = certificate.name();
     let actions = html! {
         (output::render_download_button(task, "Download certificate", name, pem))
-        @if chain.len() > 1 { (output::render_download_button(task, "Download CA chain", &format!("{name}-chain"), &chain.join("\n"))) }
+        @if chain.len() > 1 {
+            (output::render_download_button(
+                task,
+                "Download CA chain",
+                &format!("{name}-chain"),
+                &chain.join("\n"),
+            ))
+        }
         @if may_make_default { a.button href=(task.action_url("default")) { "Make default" } }
     };
     let content = html! {
         dl.facts {
-            dt { "Type" } dd { (certificate.ca_type()) " CA " (x509::render_expiry_warning(certificate.not_after_ms, task.user.api.now_ms())) }
+            dt { "Type" }
+            dd {
+                (certificate.ca_type()) " CA "
+                (x509::render_expiry_warning(certificate.not_after_ms, task.user.api.now_ms()))
+            }
             dt { "Default issuer" } dd { @if is_default { "Yes" } @else { "No" } }
-            dt { "Private key" } dd { @if has_key { "In this mount" } @else { "Not in this mount: this issuer cannot sign" } }
+            dt { "Private key" }
+            dd {
+                @if has_key {
+                    "In this mount"
+                } @else {
+                    "Not in this mount: this issuer cannot sign"
+                }
+            }
             (certificate.render_fields())
             dt { "Issuer ID" } dd { (output::render_copyable(id)) }
             dt { "Certificate" } dd { (x509::render_pem(pem)) }
@@ -64,7 +83,8 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
 pub(super) async fn make_default(task: &TaskRequest) -> PageResult {
     let confirmation = ConfirmationPage {
         question: "Make this CA the default issuer?".to_owned(),
-        consequence: "Every role that does not name an issuer then issues certificates from this CA. Clients must trust it first.",
+        consequence: "Every role that does not name an issuer then issues certificates from this \
+                      CA. Clients must trust it first.",
         button_label: "Make default",
         path: "config/issuers".to_owned(),
         body: Some(json!({ "default": task.name })),

@@ -11,7 +11,7 @@ use crate::{
     layout::text::with_query, pages::tasks::task::TaskRequest, request::outcome::PageResult,
 };
 
-/// Most expiring certificates on this page.
+/// The maximum number of expiring certificates on this page.
 const MAX_EXPIRING_ROWS: usize = 10;
 
 const STEPS: [&str; 3] = ["Set up a CA", "Create a role", "Issue certificates"];
@@ -22,17 +22,27 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
         let choices = setup::render_choices(task).await;
         let content = html! {
             (setup::render_steps(&STEPS, 0))
-            @if let Some(choices) = choices { (choices) } @else { p { "This mount has no CA yet, and your policies do not allow adding one." } }
+            @if let Some(choices) = choices {
+                (choices)
+            } @else {
+                p { "This mount has no CA yet, and your policies do not allow adding one." }
+            }
         };
         return task.render_page("Set up a CA", &html! {}, &content);
     }
+
     let roles = task.list("roles", &[("limit", "1")]).await;
     let needs_role = roles.is_ok() && roles.keys().is_empty() && task.may_write("roles/").await;
     let issuers = issuer_list::render_table(task, &listed).await;
     let inventory = CertificateInventory::load(task, "").await?;
     let actions = html! {
-        @if needs_role { a.button.main href=(with_query(&task.section_url("roles", ""), &[("do", "create")])) { "Create role" } }
-        @else { (issue::render_issue_button(task)) }
+        @if needs_role {
+            a.button.main href=(with_query(&task.section_url("roles", ""), &[("do", "create")])) {
+                "Create role"
+            }
+        } @else {
+            (issue::render_issue_button(task))
+        }
     };
     let content = html! {
         @if needs_role { (setup::render_steps(&STEPS, 1)) }
@@ -57,10 +67,12 @@ fn render_expiring_certificates(task: &TaskRequest, inventory: &CertificateInven
             h2 { "Certificates that expire within " (EXPIRY_WARNING_DAYS) " days" }
             (inventory.render_warnings(task))
             @match expiring_entries.chunks(MAX_EXPIRING_ROWS).next() {
-                Some(first) => { (inventory::render_table(task, first)) }
-                None => { p { "None found." } }
+                Some(first) => { (inventory::render_table(task, first)) },
+                None => { p { "None found." } },
             }
-            @if expiring_entries.len() > MAX_EXPIRING_ROWS || inventory.next_cursor.is_some() { p.after { a href=(all_expiring_url) { "All expiring certificates" } } }
+            @if expiring_entries.len() > MAX_EXPIRING_ROWS || inventory.next_cursor.is_some() {
+                p.after { a href=(all_expiring_url) { "All expiring certificates" } }
+            }
         }
     }
 }

@@ -25,12 +25,31 @@ const SET_SIGNED_PATH: &str = "intermediate/set-signed";
 const IMPORT_CA_PATH: &str = "config/ca";
 
 /// Action, API path, label and description of each way to add a CA.
-#[rustfmt::skip]
 const CHOICES: [(&str, &str, &str, &str); 4] = [
-    ("root", GENERATE_ROOT_PATH, "Generate a root CA", "A new self-signed CA. Its private key never leaves the server."),
-    ("intermediate", GENERATE_CSR_PATH, "Generate an intermediate CA", "A new key and a CSR, which another PKI mount or an external CA signs."),
-    ("set-signed", SET_SIGNED_PATH, "Import a signed intermediate", "The certificate that an external CA has issued for a CSR from this mount."),
-    ("import", IMPORT_CA_PATH, "Import an existing CA", "A CA certificate with its private key, in PEM format."),
+    (
+        "root",
+        GENERATE_ROOT_PATH,
+        "Generate a root CA",
+        "A new self-signed CA. Its private key never leaves the server.",
+    ),
+    (
+        "intermediate",
+        GENERATE_CSR_PATH,
+        "Generate an intermediate CA",
+        "A new key and a CSR, which another PKI mount or an external CA signs.",
+    ),
+    (
+        "set-signed",
+        SET_SIGNED_PATH,
+        "Import a signed intermediate",
+        "The certificate that an external CA has issued for a CSR from this mount.",
+    ),
+    (
+        "import",
+        IMPORT_CA_PATH,
+        "Import an existing CA",
+        "A CA certificate with its private key, in PEM format.",
+    ),
 ];
 
 const INTERMEDIATE_STEPS: [&str; 3] = [
@@ -39,23 +58,42 @@ const INTERMEDIATE_STEPS: [&str; 3] = [
     "Import the certificate",
 ];
 
-#[rustfmt::skip]
 const SUBJECT_FIELDS: [TaskField; 5] = [
-    TaskField::new("common_name", "Common name", InputKind::Text).hint("The name of the CA, such as `Example Root CA`.").required(),
+    TaskField::new("common_name", "Common name", InputKind::Text)
+        .hint("The name of the CA, such as `Example Root CA`.")
+        .required(),
     TaskField::new("organization", "Organization", InputKind::SubjectAttribute),
     TaskField::new("key_type", "Key type", InputKind::KeyTypeAndBits(KEY_TYPES)).initial("ec:384"),
     TaskField::new("ou", "Organizational unit", InputKind::SubjectAttribute).advanced(),
-    TaskField::new("country", "Country", InputKind::SubjectAttribute).hint("A two-letter code.").advanced(),
+    TaskField::new("country", "Country", InputKind::SubjectAttribute)
+        .hint("A two-letter code.")
+        .advanced(),
 ];
 
 const VALIDITY: TaskField = TaskField::new("ttl", "Validity", InputKind::Duration).required();
-const RAISE_MAX_TTL: TaskField = TaskField::new("raise_max_ttl", "Raise the signing mount’s maximum TTL to this validity if it is lower", InputKind::Checkbox)
-    .hint("The maximum TTL limits every certificate that a mount signs, and is 32 days by default. Raising it also affects roles that have no maximum of their own.");
+const RAISE_MAX_TTL: TaskField = TaskField::new(
+    "raise_max_ttl",
+    "Raise the signing mount’s maximum TTL to this validity if it is lower",
+    InputKind::Checkbox,
+)
+.hint(
+    "The maximum TTL limits every certificate that a mount signs, and is 32 days by default. \
+     Raising it also affects roles that have no maximum of their own.",
+);
 
-#[rustfmt::skip]
 const CONSTRAINTS: [TaskField; 2] = [
-    TaskField::new("max_path_length", "Maximum path length", InputKind::Number).hint("The number of CA levels allowed below this CA.").when_empty("no limit of its own").advanced(),
-    TaskField::new("permitted_dns_domains", "Permitted DNS domains", InputKind::List).hint("A name constraint, one domain per line.").when_empty("any domain").advanced(),
+    TaskField::new("max_path_length", "Maximum path length", InputKind::Number)
+        .hint("The number of CA levels allowed below this CA.")
+        .when_empty("no limit of its own")
+        .advanced(),
+    TaskField::new(
+        "permitted_dns_domains",
+        "Permitted DNS domains",
+        InputKind::List,
+    )
+    .hint("A name constraint, one domain per line.")
+    .when_empty("any domain")
+    .advanced(),
 ];
 
 const ISSUER_NAME: TaskField = TaskField::new("issuer_name", "Issuer name", InputKind::Text)
@@ -75,7 +113,10 @@ pub(super) async fn render_choices(task: &TaskRequest) -> Option<Markup> {
     let allowed: Vec<_> = allowed.collect();
     let choices = html! {
         @for (action, _, label, description) in &allowed {
-            div.choice.setup { p { (description) } a.button href=(setup_url(task, action)) { (label) } }
+            div.choice.setup {
+                p { (description) }
+                a.button href=(setup_url(task, action)) { (label) }
+            }
         }
     };
     (!allowed.is_empty()).then_some(choices)
@@ -86,7 +127,10 @@ pub(super) fn render_steps(labels: &[&str], current: usize) -> Markup {
     html! {
         ol.steps.about {
             @for (index, label) in labels.iter().enumerate() {
-                li.done[index < current] aria-current=[(index == current).then_some("step")] { "Step " (index + 1) b { (label) } }
+                li.done[index < current] aria-current=[(index == current).then_some("step")] {
+                    "Step " (index + 1)
+                    b { (label) }
+                }
             }
         }
     }
@@ -137,12 +181,17 @@ pub(super) async fn generate_intermediate(task: &TaskRequest) -> PageResult {
     task.render_page("Sign the intermediate CA", &html! {}, &content)
 }
 
-#[rustfmt::skip]
 const SIGNING_FIELDS: [TaskField; 6] = {
     let [path_length, domains] = CONSTRAINTS;
     [
         TaskField::new("csr", "CSR", InputKind::Hidden).required(),
-        TaskField::new("parent", "Parent CA", InputKind::ServerChoice(ChoiceSource::OtherPkiMounts)).hint("The mount whose default issuer signs the CSR.").required(),
+        TaskField::new(
+            "parent",
+            "Parent CA",
+            InputKind::ServerChoice(ChoiceSource::OtherPkiMounts),
+        )
+        .hint("The mount whose default issuer signs the CSR.")
+        .required(),
         VALIDITY.initial("157680000"),
         RAISE_MAX_TTL,
         path_length.initial("0"),
@@ -156,7 +205,10 @@ fn render_external_signing(task: &TaskRequest, csr: &str, response: &Value) -> M
         (page::warnings(response))
         section.first {
             h2 { "With an external CA" }
-            p { "Download the CSR before you leave this page, and have it signed. The private key stays in this mount. You can import the certificate later, under Issuers." }
+            p {
+                "Download the CSR before you leave this page, and have it signed. The private key \
+                 stays in this mount. You can import the certificate later, under Issuers."
+            }
             div.actions {
                 (output::render_download_button(task, "Download CSR", "intermediate-csr", csr))
                 a.button href=(setup_url(task, "set-signed")) { "Import the signed certificate" }
@@ -168,7 +220,10 @@ fn render_external_signing(task: &TaskRequest, csr: &str, response: &Value) -> M
 
 fn signing_form<'t>(task: &'t TaskRequest, csr: &str, response: &Value) -> TaskForm<'t> {
     TaskForm {
-        intro: html! { (render_external_signing(task, csr, response)) section { h2 { "With a CA on this server" } } },
+        intro: html! {
+            (render_external_signing(task, csr, response))
+            section { h2 { "With a CA on this server" } }
+        },
         values: json!({ "csr": csr }),
         action_url: setup_url(task, "sign"),
         ..TaskForm::new(
@@ -192,9 +247,11 @@ pub(super) async fn sign_intermediate(task: &TaskRequest) -> PageResult {
     else {
         return Err(form.show(Some("Parent CA: choose a PKI mount.")).await);
     };
+
     form::set_field(&mut body, "use_csr_values", true);
     form::set_field(&mut body, "exclude_cn_from_sans", true);
     let signed = request_certificate(&form, &parent.path, "root/sign-intermediate", body).await?;
+
     let mut chain = vec![json_str(json_field(&signed.body, "data"), "certificate")];
     chain.extend(json_strings(signed.field("ca_chain")));
     chain.dedup();
@@ -205,11 +262,21 @@ pub(super) async fn sign_intermediate(task: &TaskRequest) -> PageResult {
     if !imported.is_ok() {
         // The certificate exists by now, so it must not be lost.
         let content = html! {
-            (page::alert(page::Severity::Error, &html! { "The certificate was signed, but not imported: " (imported.error_message()) }))
-            div.actions { (output::render_download_button(task, "Download certificate", "intermediate", &chain)) }
+            (page::alert(page::Severity::Error, &html! {
+                "The certificate was signed, but not imported: " (imported.error_message())
+            }))
+            div.actions {
+                (output::render_download_button(
+                    task,
+                    "Download certificate",
+                    "intermediate",
+                    &chain,
+                ))
+            }
         };
         return task.render_page("Import the intermediate CA", &html! {}, &content);
     }
+
     let warnings =
         [&signed, &imported].map(|response| json_strings(json_field(&response.body, "warnings")));
     let combined_warnings = ApiResponse {
@@ -223,7 +290,7 @@ pub(super) async fn sign_intermediate(task: &TaskRequest) -> PageResult {
     )
 }
 
-/// Posts a request for a CA certificate to `inner` of `mount`.
+/// Posts a request for a CA certificate to `relative_path` of `mount`.
 ///
 /// The API shortens a validity above the mount's maximum TTL, with only a warning. This raises the maximum if the user has chosen that,
 /// and otherwise stops before anything is signed. If the user cannot read the maximum, the API's warning is shown afterwards.
@@ -239,6 +306,7 @@ async fn request_certificate(
     let ttl = ttl.parse::<u64>().unwrap_or_default();
     let tune_path = format!("sys/mounts/{mount}tune");
     let max_ttl = user.get(&tune_path).await.field("max_lease_ttl").as_u64();
+
     let mut note = String::new();
     if let Some(max_ttl) = max_ttl.filter(|max_ttl| *max_ttl < ttl) {
         let limit_message = format!(
@@ -265,6 +333,7 @@ async fn request_certificate(
             duration::format_exact(ttl)
         );
     }
+
     let response = user.post(&format!("{mount}{relative_path}"), &body).await;
     if !response.is_ok() {
         return Err(form
@@ -288,9 +357,16 @@ pub(super) async fn set_signed(task: &TaskRequest) -> PageResult {
 }
 
 pub(super) async fn import_ca(task: &TaskRequest) -> PageResult {
-    let fields = [TaskField::new("pem_bundle", "Certificate and private key", InputKind::SecretLines)
-        .hint("In PEM format: the CA certificate, its unencrypted private key, and the certificates of any parent CAs.")
-        .required()];
+    let fields = [TaskField::new(
+        "pem_bundle",
+        "Certificate and private key",
+        InputKind::SecretLines,
+    )
+    .hint(
+        "In PEM format: the CA certificate, its unencrypted private key, and the certificates of \
+         any parent CAs.",
+    )
+    .required()];
     submit_import(
         &TaskForm::new(task, "Import an existing CA", "Import", &fields),
         IMPORT_CA_PATH,

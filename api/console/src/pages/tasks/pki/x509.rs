@@ -84,7 +84,9 @@ impl CertificateSummary {
     pub(super) fn render_fields(&self) -> Markup {
         html! {
             dt { "Subject" } dd { (self.subject) }
-            @if !self.alt_names.is_empty() { dt { "SANs" } dd { span.path.lines { (self.alt_names.join("\n")) } } }
+            @if !self.alt_names.is_empty() {
+                dt { "SANs" } dd { span.path.lines { (self.alt_names.join("\n")) } }
+            }
             dt { "Issuer" } dd { (self.issuer) }
             dt { "Valid from" } dd { (text::render_unix_ms(self.not_before_ms)) }
             dt { "Expires" } dd { (text::render_unix_ms(self.not_after_ms)) }
@@ -99,16 +101,25 @@ impl CertificateSummary {
 pub(super) fn render_status(not_after_ms: u64, is_revoked: bool, now_ms: u64) -> Markup {
     let remaining_seconds = not_after_ms.saturating_sub(now_ms) / 1_000;
     html! {
-        @if is_revoked { span.badge.act { "Revoked" } }
-        @else if not_after_ms < now_ms { span.badge.soft { "Expired" } }
-        @else if remaining_seconds <= EXPIRY_WARNING_DAYS * SECONDS_PER_DAY { span.badge.look { "Expires in " (text::format_rounded_duration(remaining_seconds)) } }
-        @else { span.badge.sound { "Valid" } }
+        @if is_revoked {
+            span.badge.act { "Revoked" }
+        } @else if not_after_ms < now_ms {
+            span.badge.soft { "Expired" }
+        } @else if remaining_seconds <= EXPIRY_WARNING_DAYS * SECONDS_PER_DAY {
+            span.badge.look { "Expires in " (text::format_rounded_duration(remaining_seconds)) }
+        } @else {
+            span.badge.sound { "Valid" }
+        }
     }
 }
 
 /// The [`render_status`] of a certificate that has expired or expires soon, and nothing for others.
 pub(super) fn render_expiry_warning(not_after_ms: u64, now_ms: u64) -> Markup {
-    html! { @if not_after_ms.saturating_sub(now_ms) / 1_000 <= EXPIRY_WARNING_DAYS * SECONDS_PER_DAY { (render_status(not_after_ms, false, now_ms)) } }
+    html! {
+        @if not_after_ms.saturating_sub(now_ms) / 1_000 <= EXPIRY_WARNING_DAYS * SECONDS_PER_DAY {
+            (render_status(not_after_ms, false, now_ms))
+        }
+    }
 }
 
 /// Public PEM text, collapsed.
