@@ -1,4 +1,4 @@
-//! The secrets engines and auth methods of the server.
+//! Registers the built-in secrets engines and auth methods with the core's catalog.
 
 use strongroom_core::catalog::{CatalogRegistration, EngineCatalog, MountOptions};
 use strongroom_kit::{Endpoints, StorageWrite};

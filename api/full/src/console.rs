@@ -1,38 +1,39 @@
-//! Connects the console to the core.
+//! Connects the web console to the core: translates the console's API calls into in-process HTTP requests.
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use axum::{Router, response::Response as Page};
+use axum::{Router, response::Response};
 use bytes::Bytes;
 use http::{HeaderValue, Request, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use strongroom_console::{ApiCall, ApiMethod as Does, ApiResponse, ConsoleApi, SharedApi};
+use strongroom_console::{ApiCall, ApiMethod, ApiResponse, ConsoleApi, SharedApi};
 use strongroom_core::http::pages::{CONSISTENCY, ConsoleApiClient, ConsoleHooks, NAMESPACE};
 use strongroom_kit::Feature;
 use zeroize::Zeroizing;
 
-/// What stands for itself in a path; the slash separates.
+/// The characters that are percent-encoded in a path: all except the unreserved ones and the `/` separator.
 const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')
     .remove(b'_')
     .remove(b'~')
     .remove(b'/');
-/// Largest answer that a page is made of, bytes.
+/// Maximum size of an API response that the console buffers to render a page.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 inventory::submit!(ConsoleHooks {
     router: strongroom_console::router,
     disabled_router: || Router::new().fallback(strongroom_console::disabled_page),
-    attach: |browser, extensions| {
-        extensions.insert::<SharedApi>(Arc::new(ConsoleApiAdapter(browser)));
+    attach: |client, extensions| {
+        extensions.insert::<SharedApi>(Arc::new(ConsoleApiAdapter(client)));
     },
 });
 
 struct ConsoleApiAdapter(ConsoleApiClient);
 
+/// Returns `None` if the path has an empty, `.` or `..` segment, or if the call cannot be encoded as an HTTP request.
 fn to_http_request(api_request: &ApiCall<'_>) -> Option<Request<Full<Bytes>>> {
     let is_valid_segment = |segment: &str| !matches!(segment, "" | "." | "..");
     let path = api_request
@@ -42,6 +43,7 @@ fn to_http_request(api_request: &ApiCall<'_>) -> Option<Request<Full<Bytes>>> {
     if !path.split('/').all(is_valid_segment) {
         return None;
     }
+
     let mut uri = format!(
         "/v1/{}",
         utf8_percent_encode(api_request.path, PATH_ENCODE_SET)
@@ -52,12 +54,13 @@ fn to_http_request(api_request: &ApiCall<'_>) -> Option<Request<Full<Bytes>>> {
         uri.push('=');
         uri.extend(utf8_percent_encode(value, NON_ALPHANUMERIC));
     }
+
     let (method, content_type) = match api_request.method {
-        Does::Get => ("GET", None),
-        Does::List => ("LIST", None),
-        Does::Delete => ("DELETE", None),
-        Does::Post => ("POST", Some("application/json")),
-        Does::Patch => ("PATCH", Some("application/merge-patch+json")),
+        ApiMethod::Get => ("GET", None),
+        ApiMethod::List => ("LIST", None),
+        ApiMethod::Delete => ("DELETE", None),
+        ApiMethod::Post => ("POST", Some("application/json")),
+        ApiMethod::Patch => ("PATCH", Some("application/merge-patch+json")),
     };
     let mut request = Request::builder().method(method).uri(uri);
     let headers = request.headers_mut()?;
@@ -81,6 +84,7 @@ fn to_http_request(api_request: &ApiCall<'_>) -> Option<Request<Full<Bytes>>> {
     if let Some(ttl) = api_request.wrap_ttl {
         headers.insert("x-vault-wrap-ttl", HeaderValue::from(ttl));
     }
+
     let body = api_request.body.map(serde_json::to_vec).transpose().ok()?;
     request
         .body(Full::new(body.unwrap_or_default().into()))
@@ -97,7 +101,7 @@ impl ConsoleApi for ConsoleApiAdapter {
         to_api_response(response).await
     }
 
-    async fn download(&self, api_request: ApiCall<'_>) -> Result<Page, ApiResponse> {
+    async fn download(&self, api_request: ApiCall<'_>) -> Result<Response, ApiResponse> {
         let Some(request) = to_http_request(&api_request) else {
             return Err(ApiResponse::error(
                 400,
@@ -124,8 +128,8 @@ impl ConsoleApi for ConsoleApiAdapter {
     }
 }
 
-/// What is text and no JSON, such as a certificate, becomes the field `text`.
-async fn to_api_response(response: Page) -> ApiResponse {
+/// Buffers and parses a response. A text body that is not JSON, such as a certificate, is returned in the field `text`.
+async fn to_api_response(response: Response) -> ApiResponse {
     let status = response.status().as_u16();
     let body = match Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
         .collect()
@@ -139,7 +143,9 @@ async fn to_api_response(response: Page) -> ApiResponse {
     let body = serde_json::from_slice(&body).unwrap_or_else(|_| match std::str::from_utf8(&body) {
         Ok("") => serde_json::Value::Null,
         Ok(text) => serde_json::json!({ "text": text }),
-        Err(_) => serde_json::json!({ "warnings": ["The response is a binary file. Download it through the API."] }),
+        Err(_) => serde_json::json!({
+            "warnings": ["The response is a binary file. Download it through the API."]
+        }),
     });
     ApiResponse { status, body }
 }

@@ -1,6 +1,6 @@
 //! The Vault HTTP API of Strongroom: the core, with all secrets engines, auth methods and the console.
 //!
-//! In: HTTP requests, and an implementation of the traits in [`ports`]. Out: Vault's responses.
+//! Input: HTTP requests, and an implementation of the traits in [`ports`]. Output: Vault-compatible responses.
 
 mod builtin;
 mod console;

@@ -1,4 +1,4 @@
-//! Addresses that something is bound to, as clients write them: blocks such as `10.0.0.0/8`, or single ones.
+//! Parses and matches bound CIDRs. Clients write them as blocks, such as `10.0.0.0/8`, or as single IP addresses.
 
 use std::net::IpAddr;
 
@@ -9,14 +9,14 @@ use super::Failure;
 #[allow(deprecated)]
 pub use crate::compat::addresses::*;
 
-/// What `text` names.
+/// Parses a CIDR block or a single IP address.
 #[must_use]
 pub fn parse_cidr(text: &str) -> Option<IpNet> {
     let address = || text.parse::<IpAddr>().ok().map(IpNet::from);
     text.parse().ok().or_else(address)
 }
 
-/// A block as Vault shows it: a single address without a length.
+/// Formats a CIDR block as Vault does: a single address has no prefix length.
 #[must_use]
 pub fn format_cidr(cidr: &IpNet) -> String {
     if cidr.prefix_len() == cidr.max_prefix_len() {
@@ -26,7 +26,7 @@ pub fn format_cidr(cidr: &IpNet) -> String {
     }
 }
 
-/// Writes `blocks` as Vault shows them, so that who compares what is there with what was wanted sees the same in both.
+/// Rewrites `cidrs` in Vault's format, so that a client that compares the stored state with its desired state sees no difference. Invalid entries are left unchanged.
 pub fn normalize(cidrs: &mut [String]) {
     for text in cidrs {
         if let Some(cidr) = parse_cidr(text) {
@@ -35,7 +35,7 @@ pub fn normalize(cidrs: &mut [String]) {
     }
 }
 
-/// Says if one of the `blocks` in `field` is none.
+/// Returns a 400 that names `field` if any of `cidrs` is neither a CIDR block nor an IP address.
 pub fn check(field: &str, cidrs: &[String]) -> Result<(), Failure> {
     if cidrs.iter().all(|text| parse_cidr(text).is_some()) {
         return Ok(());
@@ -45,7 +45,7 @@ pub fn check(field: &str, cidrs: &[String]) -> Result<(), Failure> {
     )))
 }
 
-/// Whether `client` is in one of the `blocks`, if there are any.
+/// Whether `client` is in one of `cidrs`. An empty list allows every client.
 #[must_use]
 pub fn allows(cidrs: &[String], client: IpAddr) -> bool {
     let client = client.to_canonical();
@@ -53,7 +53,7 @@ pub fn allows(cidrs: &[String], client: IpAddr) -> bool {
     cidrs.is_empty() || cidrs.iter().any(contains)
 }
 
-/// Whether each of the `blocks` lies in one of `others`, if there are any of those.
+/// Whether each of `cidrs` is contained in one of `allowed`. An empty `allowed` permits everything.
 #[must_use]
 pub fn is_subset(cidrs: &[String], allowed: &[String]) -> bool {
     let contains =

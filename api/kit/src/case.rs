@@ -1,24 +1,23 @@
 //! Case-insensitive names.
 //!
-//! Vault lowers one letter at a time. Version 0.2.0 used `str::to_lowercase`, which differs in two letters: `İ` becomes `i` with a combining
-//! dot instead of `i`, and `Σ` at the end of a word becomes `ς` instead of `σ`. Names in that legacy form remain in storage.
+//! Vault converts to lower case one letter at a time. Version 0.2.0 used `str::to_lowercase`, which differs in two letters: `İ` becomes `i` with a combining dot instead of `i`, and `Σ` at the end of a word becomes `ς` instead of `σ`. Names in that legacy form remain in storage.
 //!
 //! Invariant: while nodes of version 0.2.0 can be in the cluster, a name that they look up is stored in the legacy form.
 
 use crate::Feature;
 
-/// The forms of a name.
+/// The lower-case forms of a name.
 pub trait Case {
     /// Lower case, as in Vault.
     fn fold_case(&self) -> String;
 
-    /// Lower case, as in version 0.2.0. Only for what is stored in that form.
+    /// Lower case, as in version 0.2.0. Use it only for names that are stored in that form.
     fn legacy_case(&self) -> String;
 
-    /// The same text for both of those forms, and for a few names that Vault distinguishes, such as `οδος` and `οδοσ`.
+    /// A form that is the same for [`Case::fold_case`] and [`Case::legacy_case`] of a name. It also merges a few names that Vault distinguishes, such as `οδος` and `οδοσ`.
     fn loose_case(&self) -> String;
 
-    /// The form that is stored at feature level `level`, and then the other one.
+    /// Both forms, starting with the one that is stored at `feature_level`.
     fn case_forms(&self, feature_level: u32) -> [String; 2] {
         if stores_folded(feature_level) {
             [self.fold_case(), self.legacy_case()]
@@ -27,7 +26,7 @@ pub trait Case {
         }
     }
 
-    /// The form that is stored at feature level `level`.
+    /// The form that is stored at `feature_level`.
     fn fold_at(&self, feature_level: u32) -> String {
         if stores_folded(feature_level) {
             self.fold_case()
@@ -36,7 +35,7 @@ pub trait Case {
         }
     }
 
-    /// Lower case if both forms are equal, and otherwise unchanged. For a name that is folded again where it is used.
+    /// Lower case if both forms are equal, and otherwise unchanged. Use it for a name that is folded again when it is used.
     fn fold_if_unambiguous(&self) -> String;
 
     /// Whether the names are equal in either form.
@@ -69,7 +68,7 @@ impl Case for str {
     }
 }
 
-/// Whether names are stored in Vault's form at feature level `level`.
+/// Whether names are stored in Vault's form at `feature_level`.
 #[must_use]
 pub const fn stores_folded(feature_level: u32) -> bool {
     feature_level >= Feature::FoldedNames.level()
@@ -81,7 +80,7 @@ pub fn has_variants(name: &str) -> bool {
     name.contains(['i', 'σ', 'ς'])
 }
 
-/// The letters of [`Case::loose_case`]. Those of a prefix are a prefix of those of the whole text.
+/// The letters of [`Case::loose_case`]. The mapping preserves prefixes: a prefix of `text` yields a prefix of the result.
 pub fn loose_letters(text: &str) -> impl Iterator<Item = char> {
     let mut follows_i = false;
     text.chars()

@@ -11,11 +11,11 @@
 //! Work that takes less than about 200 µs is cheaper inline. Work must never wait for an HSM, a disk, the network or other work.
 //!
 //! Invariants
-//! - Each place in the code that submits work, identified by the type of its closure, has its own bounded queue. The queues take turns.
+//! - Each call site that submits work, identified by the type of its closure, has its own bounded queue. The queues are served round-robin.
 //! - There is one more thread than a single queue, or all long work together, may occupy.
 //! - Work is removed from its queue when the future that waits for it is dropped.
 //!
-//! Tokio does not know these threads: a paused clock advances while a test waits for them.
+//! Tokio does not track these threads, so a paused clock advances while a test waits for them.
 
 mod in_place;
 mod pool;
@@ -33,18 +33,18 @@ pub use self::in_place::{run_in_place, run_in_place_limited};
 use self::{pool::CpuPool, queues::CpuJobClass};
 use super::Failure;
 
-/// Jobs that may wait in one queue.
+/// Maximum number of waiting jobs per queue.
 const MAX_QUEUED_JOBS: usize = 4096;
-/// How long [`run_each`] keeps a thread before other work gets its turn.
+/// How long [`run_each`] occupies a thread before it yields to other jobs.
 const TIME_SLICE: Duration = Duration::from_millis(5);
 /// Hashing, encrypting or generating more bytes than this belongs in the pool.
 pub const MAX_INLINE_BYTES: usize = 128 << 10;
 
 static POOL: OnceLock<Arc<CpuPool>> = OnceLock::new();
 
-/// Sets how many threads one kind of work may occupy (`None`: all processors but one), and what each thread runs first.
+/// Sets how many threads one queue may occupy (`None`: all processors but one), and a function that each thread runs at startup.
 ///
-/// Has no effect once the pool was used. Threads start with the first job, and never end.
+/// Has no effect once the pool has been used. The threads start with the first job and never exit.
 pub fn configure(threads: Option<usize>, on_start: fn()) {
     POOL.get_or_init(|| new_pool(threads, on_start));
 }
@@ -65,14 +65,14 @@ pub async fn run_on_cpu_pool<T: Send + 'static>(
     pool().run(CpuJobClass::Short, work).await
 }
 
-/// As [`run_on_cpu_pool`], for work that can take seconds. It leaves a thread for short work.
+/// Like [`run_on_cpu_pool`], for work that can take seconds. One thread always remains available for short work.
 pub async fn run_long<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Failure> {
     pool().run(CpuJobClass::Long, work).await
 }
 
-/// As [`run_long`], for the server's own jobs: waits for its turn however full the queue is.
+/// Like [`run_long`], for the server's own jobs. The job is queued even if the queue is full.
 pub async fn run_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Failure> {
@@ -102,7 +102,7 @@ pub async fn run_each<I: Send + 'static, T: Send + 'static>(
     Ok(results)
 }
 
-/// As [`run_on_cpu_pool`] if `is_heavy`; otherwise runs `work` inline.
+/// Runs `work` with [`run_on_cpu_pool`] if `is_heavy`, and inline otherwise.
 pub async fn run_on_cpu_pool_if<T: Send + 'static>(
     is_heavy: bool,
     work: impl FnOnce() -> T + Send + 'static,

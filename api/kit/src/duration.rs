@@ -9,7 +9,7 @@ use serde_json::Value;
 pub use crate::compat::duration::*;
 use crate::{Failure, Feature};
 
-/// Seconds in `value`, `None` if it is no duration.
+/// Parses a JSON number or string as whole seconds. Returns `None` if it is not a duration.
 #[must_use]
 pub fn from_json(value: &Value) -> Option<u64> {
     match value {
@@ -19,13 +19,13 @@ pub fn from_json(value: &Value) -> Option<u64> {
     }
 }
 
-/// Whole seconds in `text`, rounded down.
+/// Parses `text` as whole seconds, rounded down.
 #[must_use]
 pub fn parse(text: &str) -> Option<u64> {
     parse_exact(text).map(|duration| duration.as_secs())
 }
 
-/// Whole seconds in `text`, rounded up: for a value of which 0 would turn a safeguard off.
+/// Parses `text` as whole seconds, rounded up. Use it for a setting where 0 would disable a safeguard.
 #[must_use]
 pub fn parse_rounding_up(text: &str) -> Option<u64> {
     let duration = parse_exact(text)?;
@@ -34,13 +34,14 @@ pub fn parse_rounding_up(text: &str) -> Option<u64> {
         .checked_add(u64::from(duration.subsec_nanos() > 0))
 }
 
-/// The duration in `text`: a number of seconds, or numbers with units, which add up and may have a fraction.
+/// Parses a number of seconds, or a sequence of numbers with units, which are added up and may have fractions.
 #[must_use]
 pub fn parse_exact(text: &str) -> Option<Duration> {
     let text = text.trim();
     if let Ok(seconds) = text.parse::<u64>() {
         return Some(Duration::from_secs(seconds));
     }
+
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut rest = text.strip_prefix('+').unwrap_or(text);
     let mut nanos: u128 = 0;
@@ -59,7 +60,7 @@ pub fn parse_exact(text: &str) -> Option<Duration> {
     }
 }
 
-/// Rejects a duration that version 0.1.0 cannot parse, in a cluster at feature level `active`. Call it before storing one as text.
+/// Rejects a duration that version 0.1.0 cannot parse, unless `feature_level` allows it. Call it before storing a duration as text.
 ///
 /// # Errors
 /// `BadRequest`, which names `field` and says how to raise the level.
@@ -102,7 +103,7 @@ fn multiply(number: &str, unit: u128) -> Option<u128> {
     Some(digits.checked_mul(unit)? / 10_u128.pow(u32::try_from(fraction.len()).ok()?))
 }
 
-/// A duration as Go prints it: `24h0m0s`, `1.5s`, `5.04ms`, `0s`.
+/// Formats a duration as Go does: `24h0m0s`, `1.5s`, `5.04ms`, `0s`.
 #[must_use]
 pub fn format_go(duration: Duration) -> String {
     let nanos = duration.as_nanos();
@@ -113,8 +114,12 @@ pub fn format_go(duration: Duration) -> String {
         1_000_000..1_000_000_000 => return format!("{}ms", format_decimal(nanos, 1_000_000)),
         _ => {}
     }
-    let (hours, rest) = (nanos / 3_600_000_000_000, nanos % 3_600_000_000_000);
-    let (minutes, rest) = (rest / 60_000_000_000, rest % 60_000_000_000);
+
+    let total_minutes = nanos / (60 * NANOS_PER_SECOND);
+    let hours = total_minutes / 60;
+    let minutes = total_minutes % 60;
+    let rest = nanos % (60 * NANOS_PER_SECOND);
+
     let mut text = String::new();
     // Writing to a String cannot fail.
     if hours > 0 {
@@ -127,9 +132,10 @@ pub fn format_go(duration: Duration) -> String {
     text
 }
 
-/// `value / unit` with as many digits as it takes; `unit` is a power of ten.
+/// Formats `value / unit` as a decimal without trailing zeros. `unit` must be a power of ten.
 fn format_decimal(value: u128, unit: u128) -> String {
-    let (whole, fraction) = (value / unit, value % unit);
+    let whole = value / unit;
+    let fraction = value % unit;
     if fraction == 0 {
         return whole.to_string();
     }

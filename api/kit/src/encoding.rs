@@ -1,4 +1,4 @@
-//! Base64 as clients send it: files and `base64` add line breaks, and YAML blocks indent them.
+//! Decodes base64 as clients send it: files and the `base64` command add line breaks, and YAML blocks indent the lines.
 
 use base64::{
     Engine as _, alphabet,
@@ -6,7 +6,7 @@ use base64::{
 };
 use zeroize::Zeroizing;
 
-/// As Go's decoder, which Vault uses, it ignores the spare bits of the last character.
+/// Ignores the unused bits of the last character, like Go's decoder, which Vault uses.
 const CONFIG: GeneralPurposeConfig =
     GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true);
 const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, CONFIG);
@@ -15,7 +15,7 @@ const URL_SAFE: GeneralPurpose = GeneralPurpose::new(
     CONFIG.with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// A text is not base64. The message is Vault's, and has nothing of the text.
+/// The input is not valid base64. The message is Vault's and quotes none of the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("illegal base64 data at input byte {offset}")]
 pub struct InvalidBase64 {
@@ -28,12 +28,12 @@ pub fn base64(text: &str) -> Result<Zeroizing<Vec<u8>>, InvalidBase64> {
     decode(&STANDARD, b"+/=", text)
 }
 
-/// As [`base64()`], for the URL-safe alphabet, with or without padding.
+/// Like [`base64()`], for the URL-safe alphabet, with or without padding.
 pub fn base64_url(text: &str) -> Result<Zeroizing<Vec<u8>>, InvalidBase64> {
     decode(&URL_SAFE, b"-_=", text)
 }
 
-/// `text` without a byte order mark and the white space around it: for a token or key that was read from a file.
+/// Strips a byte order mark and surrounding white space from a token or key that was read from a file.
 #[must_use]
 pub fn trimmed(text: &str) -> &str {
     text.trim_start_matches('\u{feff}').trim()
@@ -44,11 +44,12 @@ fn decode(
     symbols: &[u8],
     text: &str,
 ) -> Result<Zeroizing<Vec<u8>>, InvalidBase64> {
-    // Neither buffer grows, which would leave copies behind.
+    // Both buffers are preallocated, because a reallocation would leave an unwiped copy behind.
     let mut bytes = Zeroizing::new(Vec::with_capacity(base64::decoded_len_estimate(text.len())));
     if engine.decode_vec(text, &mut bytes).is_ok() {
         return Ok(bytes);
     }
+
     let mut joined = Zeroizing::new(String::with_capacity(text.len()));
     joined.extend(trimmed(text).split(['\r', '\n']).map(str::trim_ascii));
     bytes.clear();

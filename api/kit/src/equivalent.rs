@@ -1,20 +1,19 @@
-//! Vault's equivalents of the endpoints that Vault lacks.
+//! Maps endpoints that Vault lacks ("added endpoints") to their equivalents in Vault, for authorization.
 //!
-//! A policy written for Vault can cover such an endpoint with a wildcard, but its exceptions name only Vault's paths. So the row declares
-//! the operations of Vault that have the same effect, and a caller needs those too, unless a rule names the added endpoint.
+//! A policy written for Vault can cover an added endpoint with a wildcard, but its exceptions name only Vault's paths. The row therefore declares the Vault operations that have the same effect. The caller must be allowed those too, unless a policy rule names the added endpoint.
 
 use serde_json::{Map, Value};
 
 use crate::{Operation, RequestFields, Row, row::is_generic_name};
 
-/// Occurs in no request path, so only a wildcard matches it.
+/// A placeholder that occurs in no request path, so only a wildcard matches it.
 pub const UNNAMED: char = '\0';
 
-/// What a row declares with [`Endpoint::vault_equivalents`](crate::Endpoint::vault_equivalents).
+/// The declaration that a row makes with [`Endpoint::vault_equivalents`](crate::Endpoint::vault_equivalents).
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct VaultEquivalents {
-    /// The start of the row's pattern that a rule for Vault's paths can have too.
+    /// The prefix of the row's pattern that a policy rule for Vault's paths can also start with.
     pub shared_prefix: &'static str,
     /// Vault's operations, with templates of their paths.
     pub operations: Vec<(Operation, &'static str)>,
@@ -26,7 +25,7 @@ pub struct VaultEquivalents {
 pub struct AddedEndpointRequest {
     /// The request's path.
     pub path: String,
-    /// `path` with [`UNNAMED`] where it departs from Vault's paths. A rule that matches this too does not name the endpoint.
+    /// `path` with [`UNNAMED`] inserted after the shared prefix. A rule that also matches this path does not name the endpoint.
     pub unnamed_path: String,
     /// The requests that have the same effect in Vault.
     pub equivalents: Vec<EquivalentRequest>,
@@ -36,20 +35,20 @@ pub struct AddedEndpointRequest {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct EquivalentRequest {
-    /// Its operation.
+    /// The operation in Vault.
     pub operation: Operation,
-    /// Its path, or the folder if `for_each_entry`.
+    /// The path in Vault, or the folder if `for_each_entry` is set.
     pub path: String,
-    /// It stands for a request to every entry of the folder.
+    /// Whether this represents one request for every entry of the folder.
     pub for_each_entry: bool,
-    /// Its parameters; `None` if they are those of the original request.
+    /// The request's parameters, or `None` if they are those of the original request.
     pub fields: Option<RequestFields>,
     /// Whether the endpoint requires `sudo`.
     pub needs_sudo: bool,
 }
 
 impl VaultEquivalents {
-    /// Fills in the templates for a request to `row`. Without `fields`, those that depend on a field are left out.
+    /// Expands the path templates for a request to `row`. If `fields` is `None`, templates that depend on a field are skipped.
     pub(crate) fn resolve(
         &self,
         row: &Row,
@@ -63,17 +62,27 @@ impl VaultEquivalents {
             if for_each_entry || operation == Operation::List {
                 path.push('/');
             }
+
             let entry = if for_each_entry { "entry" } else { "" };
-            let flag = (!flag.is_empty()).then(|| (flag.to_owned(), Value::Bool(true)));
-            let has_own_fields = flag.is_some() || operation != row.operation;
+            let flag = match flag {
+                "" => None,
+                name => Some((name.to_owned(), Value::Bool(true))),
+            };
+            let own_fields = if flag.is_some() || operation != row.operation {
+                Some(flag.into_iter().collect::<Map<_, _>>().into())
+            } else {
+                None
+            };
+
             Some(EquivalentRequest {
                 operation,
                 needs_sudo: needs_sudo(operation, &format!("{path}{entry}")),
                 path,
                 for_each_entry,
-                fields: has_own_fields.then(|| flag.into_iter().collect::<Map<_, _>>().into()),
+                fields: own_fields,
             })
         };
+
         AddedEndpointRequest {
             path: path.to_owned(),
             unnamed_path: self.unnamed_path(path),
@@ -83,8 +92,8 @@ impl VaultEquivalents {
 
     fn unnamed_path(&self, path: &str) -> String {
         // Whole segments can be parameters, so their lengths come from the path.
-        let whole_segments = path.split_inclusive('/');
-        let whole_segments = whole_segments.take(self.shared_prefix.matches('/').count());
+        let segment_count = self.shared_prefix.matches('/').count();
+        let whole_segments = path.split_inclusive('/').take(segment_count);
         let partial_segment = self.shared_prefix.rsplit('/').next().unwrap_or_default();
         let prefix_len = whole_segments.map(str::len).sum::<usize>() + partial_segment.len();
         let (prefix, suffix) = path.split_at_checked(prefix_len).unwrap_or((path, ""));
@@ -92,7 +101,7 @@ impl VaultEquivalents {
     }
 }
 
-/// The path for `template`, and whether it is a folder whose every entry is meant.
+/// Returns the path for `template`, and whether it is a folder that stands for all of its entries. Returns `None` if the template needs a field and `fields` is `None`.
 fn expand_template(
     template: &str,
     pattern: &str,
@@ -104,13 +113,14 @@ fn expand_template(
         let value = match parameter_name(segment) {
             Some(name) => match path_parameter(pattern, path, name) {
                 Some(value) => Some(value),
-                // Handlers convert other values, so those could mean any entry.
+                // Handlers convert values other than a plain name, so such a value could refer to any entry.
                 None => fields?
                     .get(name)
                     .and_then(Value::as_str)
                     .filter(|text| is_generic_name(text)),
             },
-            None => Some(segment).filter(|segment| *segment != "+"),
+            None if segment == "+" => None,
+            None => Some(segment),
         };
         match value {
             Some("") => {}

@@ -1,6 +1,6 @@
-//! Why a request was not carried out. What HTTP makes of it is decided in one place, behind the engines.
+//! The error type of handlers. The core maps it to an HTTP status in one place, outside the engines.
 
-/// One variant for each thing that the caller, or the machinery around the handler, does next.
+/// Why a request failed. There is one variant for each way in which the client or the dispatcher reacts.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// The node is sealed or not initialized.
@@ -9,102 +9,102 @@ pub enum Failure {
     /// The cluster has removed this node.
     #[error("node was removed from the cluster; to rejoin, start it with an empty data directory")]
     Removed,
-    /// The caller sent something wrong; the text says what.
+    /// The request is invalid. The message says why.
     #[error("{0}")]
     BadRequest(String),
-    /// A query parameter does not parse; Vault answers without a text.
+    /// A query parameter cannot be parsed. Vault responds without a message.
     #[error("a query parameter is not valid")]
     BadParameter,
-    /// A control character in the path; Vault answers with an empty body.
+    /// The path contains a control character. Vault responds with an empty body.
     #[error("the path contains a control character")]
     BadPath,
-    /// No token, a wrong one, or one that may not.
+    /// The token is missing, invalid or not authorized.
     #[error("permission denied")]
     Denied,
-    /// As `Denied`, with a text of its own.
+    /// Like `Denied`, with a specific message.
     #[error("{0}")]
     DeniedBecause(String),
-    /// Nothing is stored there.
+    /// Nothing is stored at the path.
     #[error("not found")]
     NotFound,
-    /// No such route; the text says which.
+    /// No route matches the path. The message has the details.
     #[error("{0}")]
     NoRoute(String),
-    /// The path does not take this method.
+    /// The path does not support the HTTP method.
     #[error("method not allowed")]
     MethodNotAllowed,
-    /// As `MethodNotAllowed`, from an engine: Vault's text differs.
+    /// An engine's path does not support the operation. Vault's message differs from that of `MethodNotAllowed`.
     #[error("1 error occurred:\n\t* unsupported operation\n\n")]
     UnsupportedOperation,
-    /// PATCH with a body of another type.
+    /// A PATCH request has the wrong content type.
     #[error("PATCH requires Content-Type of application/merge-patch+json")]
     UnsupportedMediaType,
     /// The body is larger than the listener allows.
     #[error("http: request body too large")]
     BodyTooLarge,
-    /// The entry is larger than storage takes.
+    /// A storage entry exceeds the size limit.
     #[error("{0}")]
     EntryTooLarge(String),
-    /// Too many requests of a kind that is limited.
+    /// The request exceeds a rate limit or another quota.
     #[error("{0}")]
     RateLimited(String),
-    /// This node is not the leader: the request goes there. Never reaches a client by itself.
+    /// This node is not the leader, so the request must go to the leader. Never returned to a client as it is.
     #[error("this node is not the leader")]
     NotLeader,
-    /// Nobody leads, or the leader has no quorum; nothing was written.
+    /// There is no leader, or the leader has no quorum. Nothing was written.
     #[error("local node not active but active cluster node not found")]
     NoLeader,
-    /// It cannot be done now; nothing was written.
+    /// The request cannot be served at the moment. Nothing was written.
     #[error("{0}")]
     Unavailable(String),
-    /// Another system, a database for one, refuses what was asked of it; the text is for the client, and not for the log.
+    /// An external system, such as a database, rejected or failed this call. The message is for the client and must not be logged.
     #[error("{0}")]
     Refused(String),
-    /// Another system does not answer, whatever it is asked; the text is for the client, and not for the log.
+    /// An external system is unreachable, so every call to it fails. The message is for the client and must not be logged.
     #[error("{0}")]
     Away(String),
-    /// A stale read on a node that is behind what the client has seen.
+    /// A stale read reached a node that has not yet applied the index that the client has seen.
     #[error("required index state not present")]
     BehindIndex,
-    /// Too much is in flight; nothing was written. Counted, not logged: a line each would make it worse.
+    /// Too much work is in flight. Nothing was written. Counted but not logged, because a log line per request would add to the load.
     #[error("{0}")]
     Overloaded(&'static str),
-    /// The disk is nearly full; nothing was written. Counted, and logged by whoever watches the disk.
+    /// The disk is nearly full. Nothing was written. Counted per request, and logged by the disk monitor.
     #[error("{0}")]
     NoRoom(String),
-    /// A condition of the write did not hold; nothing was written.
+    /// A write conflict: a precondition of the commit failed because of a concurrent change. Nothing was written.
     #[error("another request changed this first; try again")]
     Overtaken,
-    /// The write may have happened.
+    /// The write may or may not have been committed.
     #[error(
         "the outcome of this request is unknown: it may have been carried out; read before trying again"
     )]
     OutcomeUnknown,
-    /// Details are in the log.
+    /// An internal error. The details are logged and not sent to the client.
     #[error("internal error")]
     Internal(String),
 }
 
 impl Failure {
-    /// What is wrong with the request.
+    /// Creates a [`Failure::BadRequest`].
     #[must_use]
     pub fn bad_request(reason: &str) -> Self {
         Self::BadRequest(reason.to_owned())
     }
 
-    /// The same in the form that Vault gives to errors of some endpoints.
+    /// Creates a [`Failure::BadRequest`] in the multierror format that Vault uses on some endpoints.
     #[must_use]
     pub fn bad_request_multierror(reason: &str) -> Self {
         Self::BadRequest(format!("1 error occurred:\n\t* {reason}\n\n"))
     }
 
-    /// Vault's answer to who has a valid token that may not.
+    /// Vault's error for a valid token that lacks the required capability.
     #[must_use]
     pub fn permission_denied() -> Self {
         Self::DeniedBecause("1 error occurred:\n\t* permission denied\n\n".to_owned())
     }
 
-    /// Vault's answer for a path that a mount does not serve.
+    /// Vault's error for a path that the mount does not serve.
     #[must_use]
     pub fn unsupported_path() -> Self {
         Self::NoRoute("1 error occurred:\n\t* unsupported path\n\n".to_owned())

@@ -14,20 +14,20 @@ pub const MIN_LEVEL: u32 = 1;
 /// The highest level that this build can run at. A new cluster starts there.
 pub const MAX_LEVEL: u32 = 3;
 
-/// A change to what is stored or sent that an older version does not understand.
+/// A change to stored or transmitted data that an older version does not understand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Feature {
-    /// The level is recorded in the seal configuration and in every `node.json`, which keeps older versions out.
+    /// The level is recorded in the seal configuration and in every `node.json`, which prevents older versions from starting.
     DowngradeProtection,
     /// A rewrap records which unreadable values its counts for each seal key include.
     SealKeyTracking,
-    /// Every node maintains the versions of the folders that logins list, so a follower can make a listing a condition.
+    /// Every node maintains the versions of the folders that logins list, so a follower can make a listing a precondition of its commit.
     FolderVersions,
     /// Settings of auth methods and PKI roles: `alias_metadata`, `allowed_organizations`, `ocsp_this_update_max_age`,
     /// `use_annotations_as_alias_metadata` and `serial_number_source`. Tokens of `cert` are bound to their certificate's key IDs.
     RoleConstraints,
-    /// Console sessions are stored, and their cookies say so.
+    /// Console sessions are stored on the server, and their cookies are marked accordingly.
     ConsoleSessions,
     /// Further settings and records of engines, auth methods and `sys` that Vault has. `node/schema/level-2.txt` lists them.
     VaultSettings,
@@ -43,7 +43,7 @@ pub enum Feature {
     ContinuousBackup,
     /// The keyring holds the state of DR replication, and a secondary stores its position.
     Replication,
-    /// Snapshot schedules and backups record which cluster owns their files, and what a restore has made history.
+    /// Snapshot schedules and backups record which cluster owns their files, and which data a restore has superseded.
     BackupRetention,
     /// DR sites must report their replication set and their seal, and a primary resumes after a failed promotion.
     ReplicationGuards,
@@ -80,7 +80,7 @@ impl Feature {
         }
     }
 
-    /// What error messages call it.
+    /// The name of the feature in error messages.
     const fn name(self) -> &'static str {
         match self {
             Self::DowngradeProtection => "downgrade protection",
@@ -102,7 +102,7 @@ impl Feature {
         }
     }
 
-    /// As [`Feature::require`], for a request field that needs this feature if it `is_set`.
+    /// Like [`Feature::require`], for a request field that needs this feature only if it `is_set`.
     ///
     /// # Errors
     /// `BadRequest`, which names the field.
@@ -114,7 +114,7 @@ impl Feature {
         self.require(active_level).map_err(with_field_name)
     }
 
-    /// Rejects a request that needs this feature in a cluster at level `active`.
+    /// Rejects a request that needs this feature if `active_level` is too low.
     ///
     /// # Errors
     /// `BadRequest`, which says how to raise the level.
@@ -123,8 +123,8 @@ impl Feature {
             return Ok(());
         }
         Err(Failure::BadRequest(format!(
-            "{} needs feature level {}, and the cluster is at level {active_level}; upgrade every node, then run \
-             `strongroom operator upgrade finalize`",
+            "{} needs feature level {}, and the cluster is at level {active_level}; \
+             upgrade every node, then run `strongroom operator upgrade finalize`",
             self.name(),
             self.level()
         )))

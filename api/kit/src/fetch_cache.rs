@@ -1,10 +1,9 @@
 //! A cache of data fetched from other servers: keys of identity providers, certificate revocation lists.
 //!
 //! Invariants
-//! - However many requests need something, one of them fetches it; and what could not be fetched is not asked for again at once. So no
-//!   unauthenticated client can make us flood another server by logging in.
-//! - While a server is away, what it said last counts, up to a limit that the caller sets.
-//! - Nothing here is a secret of ours or says what a token may do. It is lost with the process.
+//! - Concurrent requests for one key cause a single fetch, and a failed fetch is not retried immediately. An unauthenticated client therefore cannot flood another server through our login endpoints.
+//! - While a server is unavailable, its last response is used, up to an age that the caller sets.
+//! - The cache holds none of our secrets and no capabilities of tokens. It exists only in memory.
 
 use std::{
     collections::HashMap,
@@ -13,19 +12,19 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Time for which a failure is remembered.
+/// How long a failed fetch is cached.
 const FAILURE_CACHE_TTL: Duration = Duration::from_secs(5);
 
-/// How old something may be.
+/// The age limits of a cached value.
 #[derive(Clone, Copy, Debug)]
 pub struct CacheMaxAges {
-    /// What is younger is taken as it is.
+    /// A value younger than this is used without a fetch.
     pub fresh: Duration,
-    /// What is younger is taken while a newer one cannot be had.
+    /// A value younger than this is used if the fetch fails, or while another task is fetching.
     pub usable: Duration,
 }
 
-/// Things by name, at most as many as it was made for.
+/// A bounded LRU cache of fetched values of type `T`, and of recent fetch errors of type `E`.
 pub struct FetchCache<T, E> {
     slots: Mutex<HashMap<String, Arc<FetchCacheSlot<T, E>>>>,
     capacity: usize,
@@ -33,7 +32,7 @@ pub struct FetchCache<T, E> {
 
 struct FetchCacheSlot<T, E> {
     state: Mutex<FetchCacheSlotState<T, E>>,
-    /// Held by who fetches.
+    /// Held by the task that is fetching.
     fetch_lock: tokio::sync::Mutex<()>,
 }
 
@@ -65,7 +64,7 @@ impl<T, E: Clone> FetchCacheSlot<T, E> {
 }
 
 impl<T, E: Clone> FetchCache<T, E> {
-    /// For `most` things; the one that was not asked for the longest makes room.
+    /// Creates a cache for `capacity` keys. When it is full, the least recently used key is evicted.
     #[must_use]
     pub fn new(capacity: usize) -> Self {
         Self {
@@ -81,12 +80,14 @@ impl<T, E: Clone> FetchCache<T, E> {
             slot.state().last_used = now;
             return Arc::clone(slot);
         }
+
         if slots.len() >= self.capacity {
             let oldest = slots.iter().min_by_key(|(_, slot)| slot.state().last_used);
             if let Some(oldest) = oldest.map(|(key, _)| key.clone()) {
                 slots.remove(&oldest);
             }
         }
+
         let state = FetchCacheSlotState {
             value: None,
             failure: None,
@@ -100,10 +101,10 @@ impl<T, E: Clone> FetchCache<T, E> {
         slot
     }
 
-    /// What is known by `name`, or what `fetch` gives.
+    /// Returns the cached value for `key` if it is fresh, and otherwise awaits `fetch` and caches the result.
     ///
     /// # Errors
-    /// What `fetch` failed with, now or a moment ago, if there is nothing usable.
+    /// The error of `fetch`, or of a recent fetch, if no usable value is cached.
     pub async fn get_or_fetch(
         &self,
         key: &str,
@@ -114,17 +115,21 @@ impl<T, E: Clone> FetchCache<T, E> {
         if let Some(value) = slot.value_younger_than(max_ages.fresh) {
             return Ok(value);
         }
+
         let _guard = match slot.fetch_lock.try_lock() {
             Ok(guard) => guard,
-            // Somebody is at it.
+            // Another task is fetching. Wait for it only if no usable value is cached.
             Err(_) => match slot.value_younger_than(max_ages.usable) {
                 Some(value) => return Ok(value),
                 None => slot.fetch_lock.lock().await,
             },
         };
+
+        // The previous holder of the lock may have refreshed the value.
         if let Some(value) = slot.value_younger_than(max_ages.fresh) {
             return Ok(value);
         }
+
         let failure = match slot.recent_failure() {
             Some(failure) => failure,
             None => match fetch.await {
@@ -144,17 +149,17 @@ impl<T, E: Clone> FetchCache<T, E> {
         slot.value_younger_than(max_ages.usable).ok_or(failure)
     }
 
-    /// What is known by `name`, if it is fresh.
+    /// Returns the cached value for `key` if it is fresh.
     pub fn get_fresh(&self, key: &str, max_ages: CacheMaxAges) -> Option<Arc<T>> {
         self.slot(key).value_younger_than(max_ages.fresh)
     }
 
-    /// Keeps something that came in another way.
+    /// Caches a value that was obtained without [`FetchCache::get_or_fetch`].
     pub fn insert(&self, key: &str, value: &Arc<T>) {
         self.slot(key).state().value = Some((Arc::clone(value), Instant::now()));
     }
 
-    /// Forgets a failure, so that the next one who asks tries again at once.
+    /// Clears a cached failure, so that the next lookup fetches again immediately.
     pub fn clear_failure(&self, key: &str) {
         self.slot(key).state().failure = None;
     }

@@ -1,7 +1,6 @@
-//! From what a client sent to a handler's struct, with Vault's tolerance.
+//! Decodes request fields into a handler's parameter struct, as leniently as Vault does.
 //!
-//! The tolerance is in the decoder, not in the fields: a struct says `u64`, `bool`, `String` or `Vec<String>`, and `"5"`,
-//! `1`, `7` and `"a,b"` are taken for them. No error repeats what was sent: it may be a secret.
+//! The decoder does the type coercion, so fields have plain types: `"5"` is accepted for a `u64`, `1` for a `bool`, `7` for a `String` and `"a,b"` for a `Vec<String>`. Errors never quote a value, because it may be a secret.
 //!
 //! `null` is an empty list, an empty map or `false`, as in Vault: Go clients encode a nil slice that way. In a [`PartialUpdate`] it is also an
 //! empty string or 0. For any other type, durations and secrets included, and inside a nested struct, the field counts as not sent.
@@ -33,7 +32,7 @@ use super::{Failure, duration};
 #[allow(deprecated)]
 pub use crate::compat::fields::*;
 
-/// What a body or a query says: names and values as they were sent. Wiped on drop, and never printed.
+/// The fields of a request's body or query, as the client sent them. Wiped on drop, and never printed.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct RequestFields(Map<String, Value>);
 
@@ -43,9 +42,9 @@ impl From<Map<String, Value>> for RequestFields {
     }
 }
 
-/// Whether hashing or decoding `values` one by one would hold up other requests. It stops counting when it knows.
+/// Whether hashing or decoding `values` inline would delay other requests. Stops counting at the threshold.
 fn are_large<'v>(mut values: impl Iterator<Item = &'v Value>) -> bool {
-    /// A value costs about as much as hashing so many more bytes.
+    /// The fixed cost of a value, expressed as the number of bytes that take as long to hash.
     const VALUE_OVERHEAD_BYTES: usize = 512;
     fn exceeds(value: &Value, bytes: &mut usize) -> bool {
         *bytes += VALUE_OVERHEAD_BYTES + value.as_str().map_or(0, str::len);
@@ -60,23 +59,19 @@ fn are_large<'v>(mut values: impl Iterator<Item = &'v Value>) -> bool {
     values.any(|value| exceeds(value, &mut bytes))
 }
 
-/// As [`Fields::is_large`].
+/// Like [`RequestFields::is_large`], for raw fields.
 pub(crate) fn is_large(raw_fields: &[RawField<'_>]) -> bool {
-    are_large(
-        raw_fields
-            .iter()
-            .filter_map(|raw_fields| match raw_fields.value {
-                RawFieldValue::Json(value) => Some(value),
-                RawFieldValue::Path(_)
-                | RawFieldValue::Text(_)
-                | RawFieldValue::Empty
-                | RawFieldValue::Absent => None,
-            }),
-    )
+    are_large(raw_fields.iter().filter_map(|field| match field.value {
+        RawFieldValue::Json(value) => Some(value),
+        RawFieldValue::Path(_)
+        | RawFieldValue::Text(_)
+        | RawFieldValue::Empty
+        | RawFieldValue::Absent => None,
+    }))
 }
 
 impl RequestFields {
-    /// Whether hashing or decoding them would hold up other requests.
+    /// Whether hashing or decoding the fields inline would delay other requests.
     #[must_use]
     pub fn is_large(&self) -> bool {
         are_large(self.0.values())
@@ -121,7 +116,7 @@ impl Drop for RequestFields {
     }
 }
 
-/// Wipes the strings in `value`; how deep it is was bounded when it was parsed.
+/// Wipes the strings in `value`. The JSON parser has bounded the recursion depth.
 pub fn wipe(value: &mut Value) {
     match value {
         Value::String(text) => wipe_text(text),
@@ -131,13 +126,13 @@ pub fn wipe(value: &mut Value) {
     }
 }
 
-/// `zeroize` wipes what a text holds byte by byte, and its spare capacity as a block.
+/// Clears the string first: `zeroize` wipes the contents byte by byte, but spare capacity as one block.
 fn wipe_text(text: &mut String) {
     text.clear();
     text.zeroize();
 }
 
-/// A field: its name and value.
+/// A request field that has not been decoded yet.
 #[derive(Clone)]
 pub struct RawField<'a> {
     name: Cow<'a, str>,
@@ -146,7 +141,7 @@ pub struct RawField<'a> {
 
 #[derive(Clone)]
 enum RawFieldValue<'a> {
-    /// From the path: a handler need not know it.
+    /// A path parameter. It is not reported as unknown if the handler does not declare it.
     Path(&'a str),
     Json(&'a Value),
     /// An item of a list, or the value of a `name=value`.
@@ -158,7 +153,7 @@ enum RawFieldValue<'a> {
 }
 
 impl<'a> RawField<'a> {
-    /// A part of the path.
+    /// Creates a field from a path parameter.
     #[must_use]
     pub fn from_path(name: &'a str, value: &'a str) -> Self {
         Self {
@@ -167,7 +162,7 @@ impl<'a> RawField<'a> {
         }
     }
 
-    /// A field of body or query.
+    /// Creates a field from the body or the query.
     #[must_use]
     pub fn from_json(name: &'a str, value: &'a Value) -> Self {
         Self {
@@ -176,18 +171,18 @@ impl<'a> RawField<'a> {
         }
     }
 
-    /// A field that this server has stored, where `null` is a `None`.
+    /// Creates a field from data that this server has stored, where `null` means `None`.
     pub(crate) fn from_stored(name: &'a str, value: &'a Value) -> Self {
         Self::from_json(name, value).null_as(RawFieldValue::Absent)
     }
 }
 
-/// What a handler can ask for: `()`, a struct with the fields it wants, a [`PartialUpdate`] of one, or [`UntypedParams`].
+/// The parameter type of a handler: `()`, a struct of request fields, a [`PartialUpdate`] of such a struct, or [`UntypedParams`].
 pub trait Params: Send + Sized + 'static {
-    /// What can be sent.
+    /// The type whose JSON Schema documents the accepted fields.
     type Fields: JsonSchema;
 
-    /// Of a field that comes twice the first counts. `unknown` gets the names of those that it does not have.
+    /// Decodes the parameters. If a field occurs twice, the first value wins. The names of unrecognized fields are appended to `unknown_fields`.
     fn take(raw_fields: &[RawField<'_>], unknown_fields: &mut Vec<String>)
     -> Result<Self, Failure>;
 }
@@ -207,11 +202,11 @@ fn decode_struct<T: DeserializeOwned>(
     raw_fields: &[RawField<'_>],
     unknown_fields: &mut Vec<String>,
 ) -> Result<T, Failure> {
-    match T::deserialize(StructDeserializer(
+    match T::deserialize(StructDeserializer {
         raw_fields,
         unknown_fields,
-        accepts_null::<T>,
-    )) {
+        accepts_null: accepts_null::<T>,
+    }) {
         Ok(decoded) => Ok(decoded),
         Err(FieldDecodeError(reason)) => Err(Failure::BadRequest(reason)),
     }
@@ -226,13 +221,17 @@ fn is_accepted(
     field: &RawField<'_>,
     decode_error: fn(StructDeserializer<'_, '_>) -> Option<FieldDecodeError>,
 ) -> bool {
-    let single_field = std::slice::from_ref(field);
-    // Other fields are found missing only after this one was accepted.
-    decode_error(StructDeserializer(single_field, &mut Vec::new(), |_| true))
+    let deserializer = StructDeserializer {
+        raw_fields: std::slice::from_ref(field),
+        unknown_fields: &mut Vec::new(),
+        accepts_null: |_| true,
+    };
+    // Serde reports other fields as missing only after it has accepted this one.
+    decode_error(deserializer)
         .is_none_or(|FieldDecodeError(reason)| reason.starts_with(MISSING_FIELD_PREFIX))
 }
 
-/// For `deserialize_with`, on a list of which `null` must not mean the empty one.
+/// A `deserialize_with` function for a list where `null` must mean "not sent" instead of an empty list.
 pub fn ignore_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
@@ -241,7 +240,7 @@ pub fn ignore_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     IgnoreNull::deserialize(deserializer).map(|IgnoreNull(value)| value)
 }
 
-/// For `deserialize_with`, on a string or number outside a [`PartialUpdate`] of which `null` must mean the empty one or 0.
+/// A `deserialize_with` function for a string or number outside a [`PartialUpdate`] where `null` must mean an empty string or 0.
 pub fn null_as_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
@@ -250,16 +249,16 @@ pub fn null_as_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     NullAsEmpty::deserialize(deserializer).map(|NullAsEmpty(value)| value)
 }
 
-/// For `deserialize_with`, on a map that also takes `a=1,b=2` as two entries. Vault takes no string for such a field.
+/// A `deserialize_with` function for a map that also accepts `a=1,b=2` as two entries. Vault accepts no string for such a field.
 pub fn comma_pairs<'de, D: Deserializer<'de>>(deserializer: D) -> Result<StringMap, D::Error> {
     #[derive(Deserialize)]
     struct CommaPairs(StringMap);
     CommaPairs::deserialize(deserializer).map(|CommaPairs(pairs)| pairs)
 }
 
-/// New values for some fields of a `T`: what was not sent stays as it is. Most of Vault's writes are that.
+/// New values for some fields of a `T`. Fields that were not sent keep their values, as in most of Vault's write endpoints.
 pub struct PartialUpdate<T> {
-    /// From the path; empty if that has none.
+    /// The first path parameter, or empty if the path has none.
     pub name: String,
     values: UpdatedFields,
     marker: PhantomData<fn() -> T>,
@@ -272,7 +271,7 @@ struct UpdatedFields {
     sent_names: BTreeSet<String>,
 }
 
-/// The fields of the struct that the sent ones give.
+/// Decodes raw fields into the target struct and serializes that again, which yields the values in canonical form.
 type NormalizeFn = fn(&[RawField<'_>], &mut Vec<String>) -> Result<Map<String, Value>, Failure>;
 
 impl<T: Serialize + DeserializeOwned + JsonSchema + 'static> Params for PartialUpdate<T> {
@@ -296,7 +295,7 @@ impl<T: Serialize + DeserializeOwned + JsonSchema + 'static> Params for PartialU
 }
 
 impl UpdatedFields {
-    /// With the name from the path.
+    /// Returns the first path parameter and the updated fields.
     fn decode(
         raw_fields: &[RawField<'_>],
         unknown_fields: &mut Vec<String>,
@@ -310,8 +309,8 @@ impl UpdatedFields {
         let mut fields = normalize(&raw_fields, unknown_fields)?;
         let names = accepted_field_names(&raw_fields, unknown_fields, accepts_null);
         fields.retain(|name, _| names.contains(name));
-        let name = raw_fields.iter().find(|raw_fields| raw_fields.is_in_path());
-        let name = name.and_then(|name| name.text(&"a name").ok());
+        let name_field = raw_fields.iter().find(|field| field.is_in_path());
+        let name = name_field.and_then(|field| field.text(&"a name").ok());
         let values = Self {
             fields: fields.into(),
             sent_names: names,
@@ -326,7 +325,7 @@ impl UpdatedFields {
     }
 }
 
-/// The fields of the body that have given the struct a value.
+/// The names of the body fields that supplied a value to the struct.
 fn accepted_field_names(
     raw_fields: &[RawField<'_>],
     unknown_fields: &[String],
@@ -341,7 +340,7 @@ fn accepted_field_names(
 }
 
 impl<T: Serialize + DeserializeOwned + Default> PartialUpdate<T> {
-    /// The new value; nothing is changed as the default is.
+    /// Returns `old` with the update applied. If `old` is `None`, the update is applied to `T::default()`.
     pub fn apply_to(&self, old: Option<T>) -> Result<T, Failure> {
         let old = to_object(&old.unwrap_or_default())?;
         from_object(self.values.apply_to(old))
@@ -353,8 +352,7 @@ impl<T: Serialize + DeserializeOwned + Default> PartialUpdate<T> {
         self.values.sent_names.contains(field)
     }
 
-    /// For a field that had another name once, under which it is still taken, and shown to who used it last. Each is its name and
-    /// what [`PartialUpdate::apply_to`] gave.
+    /// Reconciles a renamed field with its old name, which is still accepted and is returned in responses if the last update used it. Each argument is a field's name and its value in the result of [`PartialUpdate::apply_to`].
     pub fn sync_renamed_field<V: Clone>(
         &self,
         (old_name, old_value): (&str, &mut Option<V>),
@@ -362,13 +360,15 @@ impl<T: Serialize + DeserializeOwned + Default> PartialUpdate<T> {
     ) {
         if self.has_field(new_name) {
             *old_value = None;
-        } else if let Some(value) = old_value.as_ref().filter(|_| self.has_field(old_name)) {
+        } else if self.has_field(old_name)
+            && let Some(value) = old_value
+        {
             *new_value = value.clone();
         }
     }
 }
 
-/// The fields of a struct.
+/// Serializes a struct to a JSON object.
 pub fn to_object(value: &impl Serialize) -> Result<Map<String, Value>, Failure> {
     expect_object(serde_json::to_value(value))
 }
@@ -380,16 +380,15 @@ fn expect_object(value: serde_json::Result<Value>) -> Result<Map<String, Value>,
     }
 }
 
-/// The struct that [`json`] gave these fields of.
+/// Deserializes a struct from a JSON object. The inverse of [`to_object`].
 pub fn from_object<T: DeserializeOwned>(fields: Map<String, Value>) -> Result<T, Failure> {
     serde_json::from_value(Value::Object(fields))
         .map_err(|_| Failure::Internal("the fields do not match the expected type".to_owned()))
 }
 
-/// Path parameters as a `P`, and every field of the body as it was sent: for what is stored as it is, or checked in a way of its own.
-/// `T` says in the documentation what can be sent.
+/// Decodes only the path parameters, as a `P`. Use it for a handler that stores the body verbatim or validates it itself, and reads it from [`Request::fields`](crate::Request::fields). `T` only documents the accepted fields.
 pub struct UntypedParams<P = (), T = Map<String, Value>> {
-    /// From the path.
+    /// The path parameters.
     pub path: P,
     marker: PhantomData<fn() -> T>,
 }
@@ -406,13 +405,11 @@ impl<P: DeserializeOwned + Send + 'static, T: JsonSchema + 'static> Params for U
 }
 
 fn path_fields<'a>(raw_fields: &[RawField<'a>]) -> Vec<RawField<'a>> {
-    let path = raw_fields
-        .iter()
-        .filter(|raw_fields| raw_fields.is_in_path());
+    let path = raw_fields.iter().filter(|field| field.is_in_path());
     path.cloned().collect()
 }
 
-/// What is wrong, without what was sent: whatever serde says of a value is dropped.
+/// Why a field cannot be decoded. It never contains the value: serde's own messages are discarded.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct FieldDecodeError(String);
@@ -433,16 +430,25 @@ type StaticFieldNames = &'static [&'static str];
 /// See [`accepts_null`].
 type AcceptsNullFn = fn(&RawField<'_>) -> bool;
 
-/// All fields on their way into one struct, and the names that it does not know.
-struct StructDeserializer<'f, 'a>(&'f [RawField<'a>], &'f mut Vec<String>, AcceptsNullFn);
+/// Deserializes a list of raw fields into one struct.
+struct StructDeserializer<'f, 'a> {
+    raw_fields: &'f [RawField<'a>],
+    /// Receives the names of the fields that the struct does not have.
+    unknown_fields: &'f mut Vec<String>,
+    accepts_null: AcceptsNullFn,
+}
 
 impl<'a> StructDeserializer<'_, 'a> {
-    /// Not in the generic function that needs it: that is compiled anew for every struct.
+    /// Returns the first value of each known field, and records the unknown fields. Separate from its generic caller, which is compiled once per struct.
     fn select_fields(
         self,
         field_names: StaticFieldNames,
     ) -> std::vec::IntoIter<(Cow<'a, str>, RawField<'a>)> {
-        let Self(raw_fields, unknown_fields, accepts_null) = self;
+        let Self {
+            raw_fields,
+            unknown_fields,
+            accepts_null,
+        } = self;
         let mut selected: Vec<(_, RawField<'a>)> = Vec::with_capacity(raw_fields.len());
         for field in raw_fields {
             if !field_names.contains(&&*field.name) {
@@ -473,10 +479,11 @@ impl<'de> Deserializer<'de> for StructDeserializer<'_, 'de> {
         visitor.visit_map(MapDeserializer::new(self.select_fields(field_names)))
     }
 
-    /// For `()`.
+    /// Handles the parameter type `()`, for which every body field is unknown.
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldDecodeError> {
-        let fields = self.0.iter().filter(|field| !field.is_in_path());
-        self.1.extend(fields.map(|field| field.name.to_string()));
+        let fields = self.raw_fields.iter().filter(|field| !field.is_in_path());
+        self.unknown_fields
+            .extend(fields.map(|field| field.name.to_string()));
         visitor.visit_unit()
     }
 
@@ -517,7 +524,7 @@ impl<'a> RawField<'a> {
         ))
     }
 
-    /// A word, a number or a boolean, as text.
+    /// Converts a string, number or boolean to text.
     fn text(&self, expected: &dyn Expected) -> Result<Cow<'a, str>, FieldDecodeError> {
         match &self.value {
             RawFieldValue::Text(text) => Ok(text.clone()),
@@ -565,6 +572,7 @@ impl<'a> RawField<'a> {
                 .map(|item| self.with_value(RawFieldValue::Json(item)).entries(expected));
             return Ok(items.collect::<Result<Vec<_>, _>>()?.concat());
         }
+
         let text = self.text(expected)?;
         if text.trim().is_empty() {
             return Ok(Vec::new());
@@ -577,7 +585,7 @@ impl<'a> RawField<'a> {
         }])
     }
 
-    /// The items of an array, or of one text with commas, without the white space around each.
+    /// The items of an array or of a comma-separated string, each trimmed.
     fn items(&self, expected: &dyn Expected) -> Result<Vec<Self>, FieldDecodeError> {
         if self.is_null() {
             return Ok(Vec::new());
@@ -592,24 +600,25 @@ impl<'a> RawField<'a> {
                 .map(|item| self.with_value(trimmed(item)))
                 .collect());
         }
+
         let text = self.text(expected)?;
-        let items = text
+        let mut items: Vec<_> = text
             .split(',')
             .map(str::trim)
-            .filter(|item| !item.is_empty());
-        let mut items: Vec<_> = items.collect();
+            .filter(|item| !item.is_empty())
+            .collect();
         // `"$A,$B"` with empty variables must not clear a list that restricts something.
         if items.is_empty() && !text.is_empty() {
             items.push("");
         }
-        let items = items.into_iter();
         Ok(items
+            .into_iter()
             .map(|item| self.with_value(RawFieldValue::Text(item.to_owned().into())))
             .collect())
     }
 }
 
-/// A number is parsed as what the struct wants, so that its range is checked here.
+/// Parses each number as the field's own type, so that its range is checked here.
 macro_rules! numbers {
     ($($deserialize:ident $visit:ident)*) => {$(
         fn $deserialize<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FieldDecodeError> {
@@ -654,6 +663,7 @@ impl<'de> Deserializer<'de> for RawField<'de> {
         name: &'static str,
         visitor: V,
     ) -> Result<V::Value, FieldDecodeError> {
+        // The name of the newtype selects the special cases.
         match name {
             "IgnoreNull" | "Seconds" | "Secret" if self.is_null() => {
                 return Err(self.type_error(&visitor));
@@ -662,15 +672,17 @@ impl<'de> Deserializer<'de> for RawField<'de> {
                 return visitor.visit_newtype_struct(self.null_as(RawFieldValue::Empty));
             }
             "CommaPairs" if matches!(self.value, RawFieldValue::Json(Value::String(_))) => {
-                let pairs = self.items(&visitor)?.into_iter();
-                let pairs = pairs.map(|pair| pair.entries(&visitor));
-                let entries = pairs.collect::<Result<Vec<_>, _>>()?.concat().into_iter();
-                let entries = entries.map(|entry| (entry.name.clone(), entry));
+                let items = self.items(&visitor)?;
+                let pairs = items.iter().map(|pair| pair.entries(&visitor));
+                let fields = pairs.collect::<Result<Vec<_>, _>>()?.concat();
+                let entries = fields.into_iter().map(|entry| (entry.name.clone(), entry));
                 return visitor.visit_newtype_struct(MapDeserializer::new(entries));
             }
             "Seconds" => {}
             _ => return visitor.visit_newtype_struct(self),
         }
+
+        // Only `Seconds` gets here.
         let expected = &"seconds, or a duration such as 1h30m";
         let text = self.text(expected)?;
         let seconds = match text.trim() {
@@ -710,12 +722,14 @@ impl<'de> Deserializer<'de> for RawField<'de> {
         if !is_object {
             return Err(self.type_error(&"an object"));
         }
+
         let fields = self.entries(&visitor)?;
-        StructDeserializer(&fields, &mut Vec::new(), |_| false).deserialize_struct(
-            name,
-            field_names,
-            visitor,
-        )
+        let deserializer = StructDeserializer {
+            raw_fields: &fields,
+            unknown_fields: &mut Vec::new(),
+            accepts_null: |_| false,
+        };
+        deserializer.deserialize_struct(name, field_names, visitor)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -761,7 +775,7 @@ impl<'de> IntoDeserializer<'de, FieldDecodeError> for RawField<'de> {
     }
 }
 
-/// The spellings of a boolean that Vault's clients use; nothing is `false`.
+/// Parses a boolean in the spellings that Vault's clients use. An empty string is `false`.
 #[must_use]
 pub fn parse_bool(text: &str) -> Option<bool> {
     match text {
@@ -771,7 +785,7 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// A time span: `3600`, `"3600"` or `"1h30m"`; stored and answered as a number.
+/// A duration in seconds. Accepts `3600`, `"3600"` or `"1h30m"`, and is stored and returned as a number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Seconds(pub u64);
 
@@ -790,19 +804,19 @@ impl JsonSchema for Seconds {
 }
 
 impl Seconds {
-    /// This, or `other` if it is 0.
+    /// Returns the seconds, or `default` if they are 0.
     #[must_use]
     pub fn or(self, default: u64) -> u64 {
         if self.0 == 0 { default } else { self.0 }
     }
 }
 
-/// A text that is not printed, and wiped on drop. Audit devices hash it.
+/// A secret string. It is never printed and is wiped on drop. Audit devices hash it.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret(String);
 
 impl Secret {
-    /// The text.
+    /// Returns the plaintext.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
@@ -849,7 +863,7 @@ impl JsonSchema for Secret {
     }
 }
 
-/// Names and texts, as metadata has them.
+/// A map from string to string, such as metadata.
 pub type StringMap = BTreeMap<String, String>;
 
 #[cfg(test)]

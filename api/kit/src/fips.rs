@@ -1,4 +1,4 @@
-//! Whether this is the `fips` build, what it refuses, and which algorithms run outside the HSM and the FIPS module.
+//! FIPS mode: whether this is the `fips` build, which algorithms it rejects, and which run outside the HSM and the FIPS module.
 
 mod algorithms;
 
@@ -18,9 +18,9 @@ const MIN_HMAC_KEY_LEN: usize = 14;
 pub struct NonFipsAlgorithm {
     /// Its standard name.
     pub name: &'static str,
-    /// What it is used for.
+    /// What the server uses it for.
     pub purpose: &'static str,
-    /// The types of mounts and seals that use it. Empty: every cluster does.
+    /// The mount and seal types that use it. Empty if every cluster uses it.
     pub used_by: &'static [&'static str],
 }
 
@@ -52,7 +52,7 @@ pub fn check_mode(tls: &rustls::crypto::CryptoProvider) -> Result<(), &'static s
     Ok(())
 }
 
-/// In the `fips` build, refuses to create `what`, such as "a key of type x".
+/// In the `fips` build, returns a 400 saying that `subject`, such as "a key of type x", is not approved. Always succeeds in the default build.
 pub fn reject_unapproved(subject: &str) -> Result<(), Failure> {
     unapproved_message(subject).map_or(Ok(()), |reason| Err(Failure::BadRequest(reason)))
 }
@@ -65,7 +65,7 @@ pub fn unapproved_message(subject: &str) -> Option<String> {
     })
 }
 
-/// In the `fips` build, refuses a new HMAC key of `len` bytes if that is too short.
+/// In the `fips` build, rejects a new HMAC key of `len` bytes if it is too short.
 pub fn check_hmac_key(len: usize) -> Result<(), Failure> {
     if len < MIN_HMAC_KEY_LEN {
         reject_unapproved(&format!(

@@ -1,4 +1,4 @@
-//! Ready-made handlers for records that are only stored: settings, roles, connections.
+//! Generic handlers for records that are only stored and returned, such as settings, roles and connections.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -13,7 +13,7 @@ pub struct NamePath {
     pub name: String,
 }
 
-/// Lists.
+/// Lists the names of all `T` records. Returns 404 if there are none.
 pub async fn list_records<T: StoredRecord>(
     cx: Cx<'_, impl Sync>,
     (): (),
@@ -21,7 +21,7 @@ pub async fn list_records<T: StoredRecord>(
     KeyList::or_not_found(cx.store.names_page::<T>("", &cx.page()?).await?)
 }
 
-/// For [`Endpoint::existence_check`](super::Endpoint::existence_check).
+/// Whether the named record exists. Pass it to [`Endpoint::existence_check`](super::Endpoint::existence_check).
 pub async fn exists<T: StoredRecord>(
     cx: Cx<'_, impl Sync>,
     NamePath { name }: NamePath,
@@ -29,7 +29,7 @@ pub async fn exists<T: StoredRecord>(
     cx.store.contains::<T>(&name).await
 }
 
-/// Shows one.
+/// Returns the named record, or 404.
 pub async fn read_record<T: StoredRecord + JsonSchema>(
     cx: Cx<'_, impl Sync>,
     NamePath { name }: NamePath,
@@ -37,7 +37,7 @@ pub async fn read_record<T: StoredRecord + JsonSchema>(
     cx.store.get_or_not_found(&name).await.map(Data)
 }
 
-/// For settings that are there from the start.
+/// Returns the singleton record, or its default if it has never been written.
 pub async fn read_record_or_default<T: StoredRecord + Default + JsonSchema>(
     cx: Cx<'_, impl Sync>,
     (): (),
@@ -45,7 +45,7 @@ pub async fn read_record_or_default<T: StoredRecord + Default + JsonSchema>(
     Ok(Data(cx.store.get("").await?.unwrap_or_default()))
 }
 
-/// Makes or changes one.
+/// Creates or updates the named record.
 pub async fn write_record<T: StoredRecord + Default>(
     cx: Cx<'_, impl Sync>,
     update: PartialUpdate<T>,
@@ -54,7 +54,7 @@ pub async fn write_record<T: StoredRecord + Default>(
     cx.store.put(&update.name, &update.apply_to(old)?)
 }
 
-/// Removes one.
+/// Deletes the named record, if it exists.
 pub async fn delete_record<T: StoredRecord>(
     cx: Cx<'_, impl Sync>,
     NamePath { name }: NamePath,
@@ -63,7 +63,7 @@ pub async fn delete_record<T: StoredRecord>(
     Ok(())
 }
 
-/// An answer without data that says something.
+/// Creates a response that has a warning and no data.
 pub fn warning(text: impl Into<String>) -> Result<Response, Failure> {
     Ok(Response::default().with_warning(text))
 }

@@ -1,11 +1,10 @@
-//! HCL version 1, the language of policies and of server configurations: `name = value` and blocks; or the same as JSON.
+//! Parses HCL version 1, the language of policies and server configurations: `name = value` and blocks, or the same in JSON.
 //!
-//! In: a policy's text. Out: what it says, with the line of every name. [`syntax`] is the parser itself.
+//! Input: the text of a policy. Output: its items, with the line of every name. [`syntax`] is the parser itself.
 //!
-//! The crates for HCL read version 2, which refuses much that people have in their files for Vault: several settings on a line,
-//! commas between them, names in quotes.
+//! The existing HCL crates parse version 2, which rejects much that is common in files written for Vault: several settings on a line, commas between them, and quoted names.
 //!
-//! Invariant: an error says no more of the text than a name or a character.
+//! Invariant: an error quotes at most a name or one character of the input.
 
 mod literals;
 pub mod syntax;
@@ -18,34 +17,34 @@ use self::syntax::HclDialect;
 pub use crate::compat::hcl::*;
 use crate::{Failure, feature::Feature};
 
-/// Bytes of labels that lists of blocks may repeat. Callers copy the label for each block, so a short text could fill the memory.
+/// Limit on the label bytes that lists of blocks may repeat. Callers copy the label for each block, so a short input could otherwise exhaust memory.
 const MAX_REPEATED_LABEL_BYTES: usize = 1 << 20;
 
-/// Where a text is wrong, and why.
+/// A syntax or validation error, with its line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} on line {line}")]
 pub struct HclError {
     /// The first line is 1.
     pub line: u32,
-    /// What is wrong.
+    /// The error message.
     pub what: String,
 }
 
-/// A name and what it stands for. Labels nest: `path "a" {…}` is `path` with a block that holds `a`.
+/// A name and its value. Labels nest: `path "a" {…}` is `path` with a block that holds `a`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HclItem {
     /// The name.
     pub name: String,
-    /// Where it stands.
+    /// The line of the name.
     pub line: u32,
-    /// What it stands for.
+    /// The value.
     pub node: HclNode,
 }
 
-/// What a name can stand for.
+/// The value of an [`HclItem`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HclNode {
-    /// A text, a number, a boolean or `null`.
+    /// A string, a number, a boolean or `null`.
     Value(Value),
     /// `[…]`
     List(Vec<HclNode>),
@@ -54,7 +53,7 @@ pub enum HclNode {
 }
 
 impl HclNode {
-    /// As JSON; of a name that comes twice the last counts.
+    /// Converts the node to JSON. If a name occurs twice in a block, the last value wins.
     #[must_use]
     pub fn to_json(&self) -> Value {
         match self {
@@ -80,7 +79,7 @@ impl HclItem {
         }
     }
 
-    /// What stands in its block, or (JSON) in each of a list of them.
+    /// Returns the contents of the item's block, or of each block in a list, as the JSON form has them.
     pub fn blocks(&self) -> Result<Vec<&[Self]>, HclError> {
         match &self.node {
             HclNode::List(nodes) => nodes.iter().map(|node| self.block(node)).collect(),
@@ -97,7 +96,7 @@ impl HclItem {
         }
     }
 
-    /// The values of a list.
+    /// Returns the values of a list, or an error if the item is not a list.
     pub fn list(&self) -> Result<Vec<Value>, HclError> {
         match &self.node {
             HclNode::List(nodes) => Ok(nodes.iter().map(HclNode::to_json).collect()),
@@ -107,7 +106,7 @@ impl HclItem {
         }
     }
 
-    /// The texts of a list.
+    /// Returns the strings of a list, or an error if the item is not a list of strings.
     pub fn strings(&self) -> Result<Vec<String>, HclError> {
         let text = |value| match value {
             Value::String(text) => Ok(text),
@@ -123,12 +122,13 @@ impl HclItem {
     }
 }
 
-/// What stands in blocks `kind "label" {…}`: the item that is the label, and what the block holds.
+/// Returns the label and the contents of each block of the form `block_type "label" {…}`.
 pub fn labelled_blocks<'i>(
     items: &'i [HclItem],
     block_type: &str,
 ) -> Result<Vec<(&'i HclItem, &'i [HclItem])>, HclError> {
-    let (mut matches, mut repeated_bytes) = (Vec::new(), 0_usize);
+    let mut matches = Vec::new();
+    let mut repeated_bytes = 0_usize;
     for item in items.iter().filter(|item| item.name == block_type) {
         for label in item.blocks()?.into_iter().flatten() {
             let blocks = label.blocks()?;
@@ -152,7 +152,7 @@ pub fn parse(text: &str) -> Result<Vec<HclItem>, HclError> {
     Ok(to_items(document.entries))
 }
 
-/// Rejects a policy that the nodes of a cluster at feature level `active` could not all parse. Call it before storing one.
+/// Rejects a policy that some node of a cluster at `feature_level` may be unable to parse. Call it before storing a policy.
 ///
 /// # Errors
 /// `BadRequest`, which says how to raise the level.
@@ -182,7 +182,7 @@ fn to_node(parsed: syntax::HclSyntaxNode) -> HclNode {
         syntax::HclValue::Null => HclNode::Value(Value::Null),
         syntax::HclValue::Bool(value) => HclNode::Value(value.into()),
         syntax::HclValue::Number(text) => {
-            // The parser has checked that it is one of the two.
+            // The parser has checked that the number has one of these two forms.
             let number =
                 literals::json_number(&text).or_else(|| literals::parse_hex_or_octal(&text));
             HclNode::Value(number.map_or(Value::Null, Value::Number))

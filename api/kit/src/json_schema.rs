@@ -5,12 +5,12 @@ use std::borrow::Cow;
 use schemars::{JsonSchema, Schema, SchemaGenerator, generate::SchemaSettings};
 use serde_json::Value;
 
-/// What a struct looks like, with all that is in it: two engines may each have a `Config`.
+/// Generates the schema of `T` with all subschemas inlined, because type names are not unique: two engines may each have a `Config`.
 pub(crate) fn json_schema_for<T: JsonSchema>() -> Value {
     root_schema(T::json_schema, T::schema_name)
 }
 
-/// As `SchemaGenerator::into_root_schema_for`, which would be compiled for each type.
+/// Equivalent to `SchemaGenerator::into_root_schema_for`, which would be compiled once per type.
 #[inline(never)]
 fn root_schema(
     generate: fn(&mut SchemaGenerator) -> Schema,
@@ -23,7 +23,7 @@ fn root_schema(
     if let Some(dialect) = &generator.settings().meta_schema {
         root.insert("$schema".to_owned(), dialect.as_ref().into());
     }
-    // Only recursive types have any.
+    // Only recursive types have definitions.
     let definitions = generator.take_definitions(false);
     if !definitions.is_empty() {
         root.insert("$defs".to_owned(), definitions.into());

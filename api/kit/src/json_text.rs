@@ -8,26 +8,25 @@ use zeroize::Zeroizing;
 
 use super::Failure;
 
-/// A JSON text; wiped on drop.
+/// A byte buffer, usually of JSON text, that is wiped on drop.
 pub type ZeroizingVec = Zeroizing<Vec<u8>>;
 
-/// `value` as JSON.
+/// Serializes `value` as JSON.
 pub fn to_json_bytes(value: &impl Serialize) -> Result<ZeroizingVec, Failure> {
     encode_with(&|writer| serde_json::to_writer(writer, value).is_ok())
 }
 
-/// The same text as [`to_json_bytes`] gives. For what a client sent, whose strings may be long: `serde_json` looks at them byte by byte, which takes
-/// several times as long as encrypting them.
+/// Produces the same output as [`to_json_bytes`], but is faster for client data, whose strings may be long. `serde_json` scans strings byte by byte, which takes several times as long as encrypting them.
 pub fn value_to_json_bytes(value: &Value) -> Result<ZeroizingVec, Failure> {
     encode_with(&|writer| writer.write_value(value).is_ok())
 }
 
-/// As [`value_to_json_bytes`], of an object.
+/// Like [`value_to_json_bytes`], for an object.
 pub fn object_to_json_bytes(fields: &Map<String, Value>) -> Result<ZeroizingVec, Failure> {
     encode_with(&|writer| writer.write_object(fields).is_ok())
 }
 
-/// `write` returns whether it has succeeded.
+/// Runs `write` on a new buffer. `write` returns whether it succeeded.
 fn encode_with(write: &dyn Fn(&mut ZeroizingJsonWriter) -> bool) -> Result<ZeroizingVec, Failure> {
     let mut writer = ZeroizingJsonWriter(Zeroizing::new(Vec::with_capacity(
         ZeroizingJsonWriter::SPARE_BYTES,
@@ -40,14 +39,13 @@ fn encode_with(write: &dyn Fn(&mut ZeroizingJsonWriter) -> bool) -> Result<Zeroi
     Ok(writer.0)
 }
 
-/// A text that is being written. A `Vec` would leave a copy of it behind, unwiped, each time it grows.
+/// An output buffer that wipes its old allocation when it grows. A plain `Vec` would leave an unwiped copy behind.
 struct ZeroizingJsonWriter(ZeroizingVec);
 
 impl ZeroizingJsonWriter {
-    /// Bytes of room behind a long string, for what closes it.
+    /// Spare capacity after a long string, for the closing quotes and brackets.
     const SPARE_BYTES: usize = 512;
-    /// Bytes that are copied at once. For more, glibc 2.36 uses `rep movsb`, which on AMD's Zen 3 takes seven times as long when the target
-    /// lies a few bytes further into its page than the source: as a long string does behind `{"value":"`.
+    /// Maximum size of one copy. For larger copies, glibc 2.36 uses `rep movsb`, which on AMD Zen 3 is seven times slower when the destination's page offset is a few bytes greater than the source's. That is the case for a long string after `{"value":"`.
     const COPY_CHUNK_BYTES: usize = 2048;
 
     #[cold]
@@ -55,12 +53,12 @@ impl ZeroizingJsonWriter {
         let capacity = (2 * self.0.capacity()).max(self.0.len() + additional + Self::SPARE_BYTES);
         let mut larger = Zeroizing::new(Vec::with_capacity(capacity));
         larger.extend_from_slice(&self.0);
-        // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
+        // Clear first: `zeroize` wipes the contents byte by byte, but spare capacity as one block.
         self.0.clear();
         self.0 = larger;
     }
 
-    /// How deep it is was bounded when it was parsed.
+    /// The JSON parser has bounded the recursion depth.
     fn write_value(&mut self, value: &Value) -> io::Result<()> {
         match value {
             Value::String(text) => self.write_string(text),
@@ -117,7 +115,7 @@ impl ZeroizingJsonWriter {
 fn unescaped_prefix_len(text: &[u8]) -> usize {
     let is_plain = |byte: &u8| (*byte >= b' ') & (*byte != b'"') & (*byte != b'\\');
     let (blocks, _) = text.as_chunks::<32>();
-    // Without an early end inside a block, so that its bytes are looked at at once.
+    // No early exit inside a block, so that the compiler can check all of its bytes at once.
     let all_plain = |block: &&[u8; 32]| block.iter().fold(true, |all, byte| all & is_plain(byte));
     let plain_block_bytes = 32 * blocks.iter().take_while(all_plain).count();
     let rest = text.get(plain_block_bytes..).unwrap_or_default();

@@ -1,9 +1,8 @@
 //! Leases as engines see them: secrets that expire and are revoked.
 //!
-//! An engine's handler says in its answer that there is a lease ([`Answer::with_lease`](super::Answer::with_lease)), and keeps with it what it has to
-//! know when it is renewed ([`Endpoints::on_lease_renewal`](super::Endpoints::on_lease_renewal)) or revoked
-//! ([`Endpoints::on_lease_revocation`](super::Endpoints::on_lease_revocation)). Who makes something elsewhere, a user of a database for one, announces it
-//! before ([`Transaction::commit_pending_lease`](super::Transaction::commit_pending_lease)): should the request be cut off, it is revoked all the same.
+//! A handler attaches a lease to its response with [`Response::with_lease`](super::Response::with_lease). The lease stores the data that the engine needs to renew it ([`Endpoints::on_lease_renewal`](super::Endpoints::on_lease_renewal)) or revoke it ([`Endpoints::on_lease_revocation`](super::Endpoints::on_lease_revocation)).
+//!
+//! A handler that creates a credential in an external system, such as a database user, first commits a pending lease with [`Transaction::commit_pending_lease`](super::Transaction::commit_pending_lease). The credential is then revoked even if the request is interrupted.
 
 use std::time::Duration;
 
@@ -14,30 +13,28 @@ use super::{Failure, ZeroizingVec, duration, json_text};
 #[allow(deprecated)]
 pub use crate::compat::lease::*;
 
-/// For something that is done elsewhere on behalf of a request, all of it: what was announced is revoked after [`PENDING_LEASE_TIMEOUT`], when
-/// nobody may be about to make it any more.
+/// Total time limit for a request's calls to an external system. It is shorter than [`PENDING_LEASE_TIMEOUT`], so that no call can still create the credential when its pending lease is revoked.
 pub const EXTERNAL_CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// For so long it is believed that what was announced will be given out.
+/// How long a pending lease may wait for its response to be committed before it is revoked.
 pub const PENDING_LEASE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The right to something for a time.
+/// The lease that a handler requests for the secret in its response.
 #[derive(Clone, Debug)]
 pub struct Lease {
-    /// Seconds for which it is valid unless it is renewed; 0: the mount's default.
+    /// Seconds for which the lease is valid unless it is renewed. 0 uses the mount's default TTL.
     pub ttl: u64,
-    /// Seconds that renewing can make it; 0: the mount's.
+    /// Maximum lifetime in seconds, including renewals. 0 uses the mount's maximum TTL.
     pub max_ttl: u64,
-    /// Whether it can be renewed.
+    /// Whether the lease can be renewed.
     pub renewable: bool,
-    /// Names the other system that it is about, if there is one: while that answers nobody ([`Failure::Away`]), what else is to be
-    /// revoked there waits. One segment of a path.
+    /// The name of the external system that holds the credential, or `-`. While that system is unreachable ([`Failure::Away`]), its other revocations are postponed. Must be a single path segment.
     pub system: String,
-    /// What the engine has to know later: a JSON object. Nothing that would be worth something to who reads it.
+    /// A JSON object with the data that the engine needs for renewal and revocation. It must not contain secrets.
     pub internal: ZeroizingVec,
 }
 
 impl Lease {
-    /// A lease that can be renewed, of what `internal` says.
+    /// Creates a renewable lease with the mount's TTLs and the given [`Lease::internal`] data.
     pub fn new(internal: &impl Serialize) -> Result<Self, Failure> {
         Ok(Self {
             ttl: 0,
@@ -48,31 +45,32 @@ impl Lease {
         })
     }
 
-    /// About another system, of several that the mount knows.
+    /// Sets [`Lease::system`], for a mount that manages several external systems.
     #[must_use]
     pub fn with_system(mut self, system: &str) -> Self {
         system.clone_into(&mut self.system);
         self
     }
 
-    /// With times of its own, seconds; 0: the mount's.
+    /// Sets the TTL and the maximum TTL in seconds. 0 uses the mount's value.
     #[must_use]
     pub fn with_ttl(mut self, ttl: u64, max_ttl: u64) -> Self {
-        (self.ttl, self.max_ttl) = (ttl, max_ttl);
+        self.ttl = ttl;
+        self.max_ttl = max_ttl;
         self
     }
 }
 
-/// What is asked when a lease is renewed.
+/// The parameters of a lease renewal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RenewalParams {
-    /// Seconds that it shall get; 0: nothing was said.
+    /// The requested TTL in seconds, or 0 if the client gave none.
     pub increment: u64,
-    /// Seconds since it was given out.
+    /// Seconds since the lease was issued.
     pub age: u64,
 }
 
-/// Carries out what is done elsewhere, and gives it up when its time is over.
+/// Runs `work`, which calls an external system, and cancels it after [`EXTERNAL_CALL_TIMEOUT`].
 pub async fn with_external_timeout<T>(
     work: impl Future<Output = Result<T, Failure>> + Send,
 ) -> Result<T, Failure> {
@@ -82,29 +80,29 @@ pub async fn with_external_timeout<T>(
         .map_err(timed_out)?
 }
 
-/// What decides for how long a token or a lease is valid, at first and with each renewal. Seconds; 0: nothing is said.
+/// The inputs that determine the TTL of a token or lease when it is issued or renewed. All values are in seconds, and 0 means not set.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TtlCalculation {
-    /// By who asks.
+    /// The TTL that the client requested.
     pub increment: u64,
-    /// By the role or method.
+    /// The TTL of the role or auth method.
     pub ttl: u64,
-    /// The longest that renewing can make it, by the same.
+    /// The maximum lifetime that the role or auth method allows, including renewals.
     pub max_ttl: u64,
-    /// The same, whatever else is said.
+    /// A hard limit on the lifetime, which also applies if `period` is set.
     pub explicit_max_ttl: u64,
-    /// What each renewal gives, without an end.
+    /// The TTL that each renewal grants. If it is set, only `explicit_max_ttl` limits the lifetime.
     pub period: u64,
-    /// By the mount: never 0.
+    /// The mount's default lease TTL. Never 0.
     pub default: u64,
-    /// By the mount: never 0.
+    /// The mount's maximum lease TTL. Never 0.
     pub longest: u64,
-    /// How old it is.
+    /// The time since the token or lease was issued.
     pub age: u64,
 }
 
 impl TtlCalculation {
-    /// Seconds from now on, and what was cut off.
+    /// Returns the TTL in seconds from now, and a warning if it was capped. Returns a 400 if the maximum lifetime has passed.
     ///
     /// Source: `CalculateTTL` of Vault's framework, by its documented behaviour.
     pub fn ttl(&self) -> Result<(u64, Option<String>), Failure> {
@@ -119,6 +117,7 @@ impl TtlCalculation {
             self.explicit_max_ttl,
             apply_limit(self.max_ttl, self.longest),
         );
+
         let (requested, remaining) = if self.period > 0 {
             let explicit_max_ttl = self.explicit_max_ttl;
             let remaining = if explicit_max_ttl == 0 {
@@ -128,29 +127,32 @@ impl TtlCalculation {
             };
             (self.period, remaining.min(effective_max_ttl))
         } else {
-            let requested = [self.increment, self.ttl, self.default];
-            let requested = requested
+            let requested = [self.increment, self.ttl, self.default]
                 .into_iter()
                 .find(|ttl| *ttl > 0)
                 .unwrap_or_default();
             (requested, effective_max_ttl.saturating_sub(self.age))
         };
+
         if remaining == 0 {
             return Err(Failure::bad_request("past the max TTL, cannot renew"));
         }
         if requested <= remaining {
             return Ok((requested, None));
         }
-        let (requested, limit) = (format_duration(requested), format_duration(remaining));
+
+        let requested = format_duration(requested);
+        let limit = format_duration(remaining);
         let setting = if self.period > 0 { "period" } else { "TTL" };
         let warning = format!(
-            "{setting} of \"{requested}\" exceeded the effective max_ttl of \"{limit}\"; {setting} value is capped accordingly"
+            "{setting} of \"{requested}\" exceeded the effective max_ttl of \"{limit}\"; \
+             {setting} value is capped accordingly"
         );
         Ok((remaining, Some(warning)))
     }
 }
 
-/// A duration without parts that say nothing: `1h`, not `1h0m0s`.
+/// Formats a duration without trailing zero units: `1h`, not `1h0m0s`.
 fn format_duration(seconds: u64) -> String {
     let text = duration::format_go(std::time::Duration::from_secs(seconds));
     let text = text

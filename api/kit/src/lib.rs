@@ -1,12 +1,11 @@
-//! What an engine or an auth method of Strongroom is written with: a table of endpoints, and a function for each.
+//! The SDK for Strongroom's secrets engines and auth methods. An engine is a table of endpoints with one handler function for each.
 //!
-//! In: requests, routed to a mount and with their caller known. Out: answers, and the writes that make them true.
+//! Input: authenticated requests that were routed to a mount. Output: responses, and the writes that must be committed before they are sent.
 //!
 //! Invariants
-//! - A request is a transaction: what a handler writes is gathered, and committed at once when it succeeds, if nothing that it has read
-//!   has changed since. Else it is called again. So a handler need not think of others, and any node can carry it out.
+//! - A request is an optimistic transaction. A handler's writes are buffered, and are committed atomically when it succeeds, provided that nothing it has read has changed. Otherwise the handler is called again. A handler therefore needs no locking, and any node can execute it.
 //! - A handler sees the data of its own mount and nothing else.
-//! - Everything that must know about an endpoint (routing, rights, help, documentation) reads its row in the table.
+//! - Routing, authorization, help and documentation all read the endpoint's row in the table.
 //! - An error never quotes the value of a field that holds a secret. It may quote others, such as a name or a key type, so audit devices hash errors.
 #![cfg_attr(
     test,

@@ -1,9 +1,9 @@
 //! User lockout: failed logins are counted across the cluster, and too many block further attempts for a time.
 //!
 //! Invariants
-//! - Every failed login that is answered as one has been counted: the count is part of its transaction.
-//! - Names of no user are counted and locked as those of users are, or it would show who exists. They share a bounded number of places.
-//! - So unauthenticated clients make no more entries than there are users and places, and a locked-out login causes no write.
+//! - Every login that is reported as failed has been counted, because the count is part of its transaction.
+//! - Unknown usernames are counted and locked like existing ones, or lockout would reveal which users exist. They share a bounded number of buckets.
+//! - Unauthenticated clients therefore create at most one record per user or bucket, and a locked-out login causes no write.
 
 use std::{
     collections::BTreeMap,
@@ -17,14 +17,14 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 #[allow(deprecated)]
 pub use crate::compat::lockout::*;
 use crate::{
-    Cx, Failure, LockoutConfig, StoredRecord, Transaction, case::Case as _,
-    random::hmac_uuid as hmac,
+    Cx, Failure, LockoutConfig, StoredRecord, Transaction, case::Case as _, random::hmac_uuid,
 };
 
-/// Failed logins under one name, one after the other.
+/// The consecutive failed logins of one user or bucket.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct FailedLogins {
     count: u64,
+    /// The time of the last failure, in milliseconds since the Unix epoch.
     last_ms: u64,
 }
 
@@ -33,7 +33,7 @@ impl StoredRecord for FailedLogins {
 }
 
 impl FailedLogins {
-    /// Milliseconds since the Unix epoch, so many seconds after the last one.
+    /// The time `seconds` after the last failure, in milliseconds since the Unix epoch.
     fn last_failure_plus(self, seconds: u64) -> u64 {
         self.last_ms.saturating_add(seconds.saturating_mul(1000))
     }
@@ -42,7 +42,7 @@ impl FailedLogins {
         self.count >= lockout.threshold && now_ms < self.last_failure_plus(lockout.duration)
     }
 
-    /// With one more.
+    /// Counts a failure at `now_ms`. The count restarts after a lockout, or after `counter_reset` has elapsed.
     fn with_new_failure(self, lockout: LockoutConfig, now_ms: u64) -> Self {
         let resets_counter = self.count >= lockout.threshold
             || now_ms >= self.last_failure_plus(lockout.counter_reset);
@@ -53,8 +53,9 @@ impl FailedLogins {
     }
 }
 
-/// Waits until no other password of this user is being tried on this node; `None`: nobody is locked out here. For methods that ask another
-/// system: a transaction that is decided again cannot undo its guess. Those who wait are bounded as requests are, in number and time.
+/// Waits until no other login of this user is in flight on this node. Returns `None` if the mount has no lockout.
+///
+/// Auth methods that verify the password in an external system need this, because retrying a transaction cannot undo its password guess. The request limits bound the number of waiters and their waiting time.
 pub async fn acquire_login_lock(cx: Cx<'_>, name: &str) -> Option<OwnedMutexGuard<()>> {
     static LOGIN_LOCKS: Mutex<BTreeMap<String, Weak<Mutex<()>>>> =
         Mutex::const_new(BTreeMap::new());
@@ -68,22 +69,21 @@ pub async fn acquire_login_lock(cx: Cx<'_>, name: &str) -> Option<OwnedMutexGuar
     Some(user_lock.lock_owned().await)
 }
 
-/// Where a name of no user is counted. Unauthenticated clients do not know the accessor, so cannot tell which names share a place. No
-/// user's name begins with `~`.
+/// The record name under which an unknown username is counted. Unauthenticated clients do not know the mount's accessor, so they cannot tell which names share a bucket. No username begins with `~`.
 fn unknown_user_bucket(accessor: &str, name: &str) -> Result<String, Failure> {
-    let hash = hmac(accessor, name)?;
+    let hash = hmac_uuid(accessor, name)?;
     Ok(["~", hash.get(..4).unwrap_or_default()].concat())
 }
 
-/// A login that is being decided.
+/// A login attempt whose outcome is not yet known.
 pub struct LockoutAttempt {
-    /// Where it is counted.
+    /// The username, or the bucket of an unknown user.
     record_name: String,
     previous_failures: Option<FailedLogins>,
 }
 
 impl LockoutAttempt {
-    /// Fails if nobody can log in under this name now.
+    /// Starts an attempt. Fails with [`Failure::Denied`] if `name` is locked out.
     pub async fn begin(cx: Cx<'_>, name: &str, user_exists: bool) -> Result<Self, Failure> {
         let mount = &cx.request.mount;
         let record_name = if user_exists {
@@ -95,10 +95,10 @@ impl LockoutAttempt {
             Some(_) => cx.store.get::<FailedLogins>(&record_name).await?,
             None => None,
         };
-        let is_locked = |(lockout, previous_failures): (LockoutConfig, FailedLogins)| {
-            previous_failures.is_locked(lockout, cx.request.now_ms)
-        };
-        if mount.lockout.zip(previous_failures).is_some_and(is_locked) {
+        if let Some(lockout) = mount.lockout
+            && let Some(failures) = previous_failures
+            && failures.is_locked(lockout, cx.request.now_ms)
+        {
             return Err(Failure::Denied);
         }
         Ok(Self {
@@ -107,7 +107,7 @@ impl LockoutAttempt {
         })
     }
 
-    /// Counts it. The handler has to answer `Ok(Err(failure))`, or nothing is written.
+    /// Counts the attempt as failed. The handler must return `Ok(Err(failure))`, or the count is not committed.
     pub fn record_failure(self, cx: Cx<'_>) -> Result<(), Failure> {
         let Some(lockout) = cx.request.mount.lockout else {
             return Ok(());
@@ -119,7 +119,7 @@ impl LockoutAttempt {
         )
     }
 
-    /// Forgets the failed ones before it.
+    /// Resets the count of failed logins.
     pub fn record_success(self, cx: Cx<'_>) {
         if self.previous_failures.is_some() {
             cx.store.remove::<FailedLogins>(&self.record_name);
@@ -127,7 +127,7 @@ impl LockoutAttempt {
     }
 }
 
-/// Names of the users who cannot log in now, of the mount that `store` belongs to.
+/// Returns the names of the users that are locked out of the mount that `store` belongs to.
 pub async fn locked_users(
     store: &Transaction<'_>,
     lockout: Option<LockoutConfig>,
@@ -149,15 +149,15 @@ pub async fn locked_users(
     Ok(locked)
 }
 
-/// For an import: locks `name` out as of its last failed login, whether or not the method knows such a user yet.
+/// Locks out an imported user as of their last failed login, whether or not the auth method has that user yet.
 pub fn lock(cx: Cx<'_>, name: &str, last_failure_ms: u64) -> Result<(), Failure> {
     let mount = &cx.request.mount;
     let Some(lockout) = mount.lockout else {
         return Ok(());
     };
-    let (name, count) = (name.legacy_case(), lockout.threshold);
+    let name = name.legacy_case();
     let failures = FailedLogins {
-        count,
+        count: lockout.threshold,
         last_ms: last_failure_ms,
     };
     cx.store
@@ -165,9 +165,10 @@ pub fn lock(cx: Cx<'_>, name: &str, last_failure_ms: u64) -> Result<(), Failure>
     cx.store.put(&name, &failures)
 }
 
-/// Lets the user log in again.
+/// Lifts a user's lockout and resets the count of failed logins.
 pub fn unlock(store: &Transaction<'_>, name: &str) {
-    let (folded, legacy) = (name.fold_case(), name.legacy_case());
+    let folded = name.fold_case();
+    let legacy = name.legacy_case();
     store.remove::<FailedLogins>(&legacy);
     if folded != legacy {
         store.remove::<FailedLogins>(&folded);

@@ -1,7 +1,6 @@
-//! Managed keys as engines see them: keys that stay in an HSM. Pairs sign digests, AES keys encrypt.
+//! The engines' interface to managed keys, which stay in an HSM. Key pairs sign digests, and AES keys encrypt.
 //!
-//! Invariant: an engine stores only a key's id, and asks for the key at every use. So it never sees a PIN, and a mount from which a key is
-//! taken away uses it no more.
+//! Invariant: an engine stores only a key's ID and looks the key up for every use. It therefore never sees a PIN, and stops using a key as soon as the mount loses access to it.
 
 use async_trait::async_trait;
 use zeroize::Zeroizing;
@@ -14,23 +13,23 @@ pub use crate::compat::managed::*;
 /// The managed keys that the request's mount may use.
 #[async_trait]
 pub trait ManagedKeys: Send + Sync {
-    /// The key pair; 400 if there is none, or the mount may not use it. Does not ask the HSM for it.
+    /// Looks up a key pair without contacting the HSM. Returns a 400 if it does not exist or the mount may not use it.
     async fn find(&self, reference: ManagedKeyRef<'_>) -> Result<ManagedKey, Failure>;
 
-    /// The same for an AES key; `None`: it is a key pair.
+    /// Looks up an AES key, with the errors of [`ManagedKeys::find`]. Returns `None` if the key is a key pair.
     async fn find_cipher(
         &self,
         reference: ManagedKeyRef<'_>,
     ) -> Result<Option<Box<dyn ManagedKeyCipher>>, Failure>;
 
-    /// The name of the key with this ID, for display; `None` if the mount cannot use the key now.
+    /// Returns the name of the key with this ID, for display, or `None` if the mount cannot currently use the key.
     async fn name_of(&self, id: &str) -> Option<String> {
         let _ = id;
         None
     }
 }
 
-/// Where there are none.
+/// A [`ManagedKeys`] without any keys: every lookup fails.
 pub struct NoManagedKeys;
 
 #[async_trait]
@@ -49,17 +48,17 @@ impl ManagedKeys for NoManagedKeys {
     }
 }
 
-/// Which key is meant.
+/// A reference to a managed key.
 #[derive(Clone, Copy, Debug)]
 pub enum ManagedKeyRef<'a> {
-    /// By its name.
+    /// By name.
     Name(&'a str),
     /// By [`ManagedKey::id`].
     Id(&'a str),
 }
 
 impl<'a> ManagedKeyRef<'a> {
-    /// What `managed_key_name` and `managed_key_id` of a request say; `None`: nothing. 400 if both say something.
+    /// Parses a request's `managed_key_name` and `managed_key_id`. Returns `None` if neither is set, and a 400 if both are.
     pub fn from_fields(name: &'a str, id: &'a str) -> Result<Option<Self>, Failure> {
         match (name, id) {
             ("", "") => Ok(None),
@@ -71,8 +70,7 @@ impl<'a> ManagedKeyRef<'a> {
         }
     }
 
-    /// The same where the request says elsewhere whether a managed key `is_wanted`; 400 unless both agree. Nobody shall get a key in
-    /// software who has named one in an HSM.
+    /// Like [`ManagedKeyRef::from_fields`], for a request in which another field determines whether a managed key `is_required`. Returns a 400 if the two disagree, so that a client that names an HSM key never gets a software key.
     pub fn from_fields_if_required(
         is_required: bool,
         name: &'a str,
@@ -83,52 +81,52 @@ impl<'a> ManagedKeyRef<'a> {
                 "managed_key_name or managed_key_id must be set",
             )),
             Some(_) if !is_required => Err(Failure::bad_request(
-                "managed_key_name and managed_key_id require the type kms (PKI) or managed_key (transit)",
+                "managed_key_name and managed_key_id require the type kms (PKI) or managed_key \
+                 (transit)",
             )),
             reference => Ok(reference),
         }
     }
 }
 
-/// Type and bits of a key.
+/// The algorithm and size of a key pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ManagedKeyType {
-    /// 2048, 3072 or 4096.
+    /// RSA with 2048, 3072 or 4096 bits.
     Rsa(u32),
-    /// NIST's curve of 256, 384 or 521.
+    /// ECDSA on the NIST curve with 256, 384 or 521 bits.
     Ec(u32),
 }
 
-/// A key, for one request.
+/// A managed key pair. Valid for one request.
 pub struct ManagedKey {
-    /// A UUID; it never stands for another public key.
+    /// A UUID that is never reused for another public key.
     pub id: String,
-    /// Its type.
+    /// The algorithm and size.
     pub key_type: ManagedKeyType,
-    /// `SubjectPublicKeyInfo`.
+    /// The public key as a `SubjectPublicKeyInfo`.
     pub public: Vec<u8>,
-    /// Its private half.
+    /// Signs with the private key.
     pub signer: Box<dyn ManagedKeySigner>,
 }
 
-/// The private half of a managed key.
+/// Signs with the private key of a managed key pair.
 #[async_trait]
 pub trait ManagedKeySigner: Send + Sync {
-    /// Signs a `digest` of SHA-256, -384 or -512. RSA: PKCS#1 v1.5, or PSS with a salt as long as the digest. ECDSA: `r | s`, both of the
-    /// curve's length. 503 if the HSM does not.
+    /// Signs a SHA-256, SHA-384 or SHA-512 `digest`. RSA uses PKCS#1 v1.5, or if `pss` is set, PSS with a salt as long as the digest. ECDSA returns `r | s`, each of the curve's length. Returns a 503 if the HSM fails.
     async fn sign(&self, digest: &[u8], pss: bool) -> Result<Vec<u8>, Failure>;
 }
 
-/// An AES-256 key, for one request. Errors are 400 for what is too long or not authentic, 503 if the HSM does not do it.
+/// A managed AES-256 key. Valid for one request. Input that is too long or not authentic is a 400, and an HSM failure is a 503.
 #[async_trait]
 pub trait ManagedKeyCipher: Send + Sync {
-    /// As [`ManagedKey::id`].
+    /// The key's UUID, like [`ManagedKey::id`].
     fn id(&self) -> &str;
 
-    /// Encrypts by AES-GCM; `data` is authenticated.
+    /// Encrypts `plaintext` with AES-GCM, and authenticates `associated_data`.
     async fn encrypt(&self, plaintext: &[u8], associated_data: &[u8]) -> Result<Vec<u8>, Failure>;
 
-    /// What [`ManagedKeyCipher::encrypt`] was given.
+    /// Decrypts the output of [`ManagedKeyCipher::encrypt`].
     async fn decrypt(
         &self,
         ciphertext: &[u8],
@@ -137,7 +135,7 @@ pub trait ManagedKeyCipher: Send + Sync {
 }
 
 impl ManagedKey {
-    /// As [`ManagedKeySigner::sign`], with ECDSA's numbers in DER, as X.509 has them.
+    /// Like [`ManagedKeySigner::sign`], but encodes an ECDSA signature in DER, as X.509 requires.
     pub async fn sign_asn1(&self, digest: &[u8], pss: bool) -> Result<Vec<u8>, Failure> {
         let signature = self.signer.sign(digest, pss).await?;
         if matches!(self.key_type, ManagedKeyType::Rsa(_)) {

@@ -1,8 +1,7 @@
 //! Pagination of list endpoints with `limit` and `after`, as in OpenBao.
 //!
 //! Invariants
-//! - The endpoint table declares and validates both parameters for every list endpoint, and cuts the response to the page. So a handler
-//!   that ignores them is correct. One that lists a large folder, or reads a record for each name, asks for [`Cx::page`](crate::Cx::page) to do less.
+//! - The endpoint table declares and validates both parameters for every list endpoint, and trims the response to the page, so a handler that ignores them is correct. A handler that lists a large folder, or reads a record for each name, uses [`Cx::page`](crate::Cx::page) to do less work.
 //! - A page is in byte order, whatever the order of the whole list.
 
 use std::collections::BTreeSet;
@@ -37,18 +36,19 @@ struct PaginationParams {
 pub struct Page {
     /// The page has only keys that sort after this.
     pub after: String,
-    /// The most keys that it has.
+    /// The maximum number of keys, or `None` for no limit.
     pub limit: Option<usize>,
 }
 
 impl Page {
-    /// The page that the fields of a list request ask for.
+    /// Parses `after` and `limit` from the fields of a list request.
     pub(crate) fn from_fields(fields: &RequestFields) -> Result<Self, Failure> {
-        let raw_fields = PAGINATION_FIELDS.iter();
-        let raw_fields = raw_fields.filter_map(|name| {
+        let raw_fields = PAGINATION_FIELDS.iter().filter_map(|name| {
             let value = fields.get(*name)?;
-            let is_max = *name == "limit" && value.as_str() == Some("max");
-            (!is_max).then_some(RawField::from_json(name, value))
+            if *name == "limit" && value.as_str() == Some("max") {
+                return None;
+            }
+            Some(RawField::from_json(name, value))
         });
         let PaginationParams { after, limit } =
             PaginationParams::take(&raw_fields.collect::<Vec<_>>(), &mut Vec::new())?;
@@ -56,25 +56,25 @@ impl Page {
         Ok(Self { after, limit })
     }
 
-    /// Whether it is the whole list.
+    /// Whether the page is the whole list.
     #[must_use]
     pub fn is_unbounded(&self) -> bool {
         self.after.is_empty() && self.limit.is_none()
     }
 
-    /// Whether `len` keys fill it, so that more may follow.
+    /// Whether `len` keys fill the page, so that more may follow.
     #[must_use]
     pub fn is_full(&self, len: usize) -> bool {
         self.limit.is_some_and(|limit| len >= limit)
     }
 
-    /// Selects it from sorted `keys`.
+    /// Selects the page from sorted `keys`.
     pub fn select(&self, keys: impl IntoIterator<Item = String>) -> Vec<String> {
         let keys = keys.into_iter().filter(|key| *key > self.after);
         keys.take(self.limit.unwrap_or(usize::MAX)).collect()
     }
 
-    /// Selects it from `keys` in any order.
+    /// Selects the page from `keys` in any order, and removes duplicates.
     #[must_use]
     pub fn select_unsorted(&self, mut keys: Vec<String>) -> Vec<String> {
         keys.sort();
@@ -82,7 +82,7 @@ impl Page {
         self.select(keys)
     }
 
-    /// Removes what is not on the page from `keys` and `key_info` of a response; 404 if nothing is left.
+    /// Trims `keys` and `key_info` of a list response to the page. Returns 404 if no key remains.
     pub(crate) fn apply_to_response(&self, mut response: Response) -> Result<Response, Failure> {
         let Some(text) = &response.data else {
             return Ok(response);
@@ -94,16 +94,20 @@ impl Page {
         else {
             return Ok(response);
         };
+
+        // Skip re-encoding if the handler has already paginated.
         let is_page = all_keys.first().is_some_and(|first| *first > self.after)
             && self.limit.is_none_or(|limit| all_keys.len() <= limit)
             && all_keys.is_sorted();
         if is_page {
             return Ok(response);
         }
+
         let keys = self.select_unsorted(all_keys);
         if keys.is_empty() {
             return Err(Failure::NotFound);
         }
+
         let mut data: Map<String, Value> = serde_json::from_slice(text).map_err(malformed)?;
         if let Some(Value::Object(info)) = data.get_mut("key_info") {
             let page_keys: BTreeSet<_> = keys.iter().collect();
@@ -136,7 +140,7 @@ fn with_pagination_fields(mut schema: Value) -> Value {
     }
 }
 
-/// The label of a stored record; an error is the kind of record that is malformed.
+/// Extracts the label from a stored record. The error names the kind of record that is malformed.
 pub type LabelFn = fn(&[u8]) -> Result<String, &'static str>;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Password policies: how long a password is, which characters it has, and how many of which at least.
+//! Parses password policies and generates passwords from them. A policy sets the length, the character sets, and a minimum count for each set.
 //!
 //! ```text
 //! length = 20
@@ -8,7 +8,7 @@
 //! }
 //! ```
 //!
-//! Every password that a policy allows is equally likely: one is drawn from all characters, and drawn again until it meets the rules.
+//! Every password that a policy allows is equally likely: candidates are drawn from the union of the character sets until one meets the rules.
 
 use serde_json::Value;
 use zeroize::Zeroizing;
@@ -23,7 +23,7 @@ use super::{
 #[allow(deprecated)]
 pub use crate::compat::password::*;
 
-/// What passwords are like if nobody says otherwise: Vault's.
+/// Vault's default password policy.
 pub const DEFAULT_POLICY: &str = r#"
 length = 20
 rule "charset" { charset = "abcdefghijklmnopqrstuvwxyz" min-chars = 1 }
@@ -31,25 +31,32 @@ rule "charset" { charset = "ABCDEFGHIJKLMNOPQRSTUVWXYZ" min-chars = 1 }
 rule "charset" { charset = "0123456789" min-chars = 1 }
 rule "charset" { charset = "-" min-chars = 1 }
 "#;
-/// Vault's.
+/// The password lengths that Vault allows.
 const ALLOWED_LENGTHS: std::ops::RangeInclusive<usize> = 4..=100;
-/// Far more than there are characters that somebody can type.
+/// Far more than a list of all typeable characters needs.
 const MAX_POLICY_BYTES: usize = 64 * 1024;
-/// Drawings within which a policy has to give a password to be accepted. One that just passes hardly ever needs [`MAX_ATTEMPTS`].
+/// A policy is accepted only if it yields a password within this many attempts. One that barely passes almost never needs [`MAX_ATTEMPTS`].
 const MAX_VALIDATION_ATTEMPTS: u32 = 5_000;
 const MAX_ATTEMPTS: u32 = 100_000;
-/// Drawings that are cheaper on the request's thread than in the CPU pool.
+/// Up to this many attempts are cheaper on the request's thread than in the CPU pool.
 const MAX_INLINE_ATTEMPTS: u32 = 50;
 
 struct PasswordGenerator {
     length: usize,
-    /// All, each once, in order.
+    /// The union of the rules' characters, sorted and without duplicates.
     charset: Vec<char>,
-    /// Characters, in order, and how many of them there must be.
-    rules: Vec<(Vec<char>, usize)>,
+    /// The rules whose `min_chars` is above 0.
+    rules: Vec<CharsetRule>,
 }
 
-/// Whether `policy` is one, and gives passwords.
+/// Requires at least `min_chars` characters from `charset`.
+struct CharsetRule {
+    /// Sorted and without duplicates.
+    charset: Vec<char>,
+    min_chars: usize,
+}
+
+/// Validates `policy`, and checks that it can generate a password.
 pub fn check(policy: &str) -> Result<(), Failure> {
     let generator = parse(policy)?;
     if !ALLOWED_LENGTHS.contains(&generator.length) {
@@ -60,12 +67,12 @@ pub fn check(policy: &str) -> Result<(), Failure> {
     generator.generate(MAX_VALIDATION_ATTEMPTS).map(|_| ())
 }
 
-/// A new password as `policy` wants it.
+/// Generates a password that satisfies `policy`.
 pub fn generate(policy: &str) -> Result<Secret, Failure> {
     parse(policy)?.generate(MAX_ATTEMPTS)
 }
 
-/// As [`generate`], for requests: a policy that few drawings satisfy continues in the CPU pool.
+/// Like [`generate`], for request handlers. If the first few attempts fail, generation continues in the CPU pool.
 pub async fn generate_on_cpu_pool(policy: &str) -> Result<Secret, Failure> {
     let generator = parse(policy)?;
     if let Ok(password) = generator.generate(MAX_INLINE_ATTEMPTS) {
@@ -82,6 +89,7 @@ fn parse(policy: &str) -> Result<PasswordGenerator, Failure> {
     if policy.len() > MAX_POLICY_BYTES {
         return Err(invalid("it is too long"));
     }
+
     let generator = parse_hcl(policy).map_err(invalid)?;
     if generator.length == 0 {
         return Err(invalid("length must be > 0"));
@@ -96,9 +104,11 @@ fn parse(policy: &str) -> Result<PasswordGenerator, Failure> {
     {
         return Err(invalid("non-printable character in charset"));
     }
-    let min_chars = generator.rules.iter().fold(0_usize, |sum, (_, min_chars)| {
-        sum.saturating_add(*min_chars)
-    });
+
+    let min_chars = generator
+        .rules
+        .iter()
+        .fold(0_usize, |sum, rule| sum.saturating_add(rule.min_chars));
     if min_chars > generator.length {
         return Err(invalid(format!(
             "the rules need {min_chars} characters, but the length is {}",
@@ -118,12 +128,14 @@ fn parse_hcl(policy: &str) -> Result<PasswordGenerator, HclError> {
             _ => return Err(unknown_key_error(item)),
         }
     }
+
     let mut rules = Vec::new();
     for (kind, settings) in hcl::labelled_blocks(&items, "rule")? {
         if kind.name != "charset" {
             return Err(kind.error(format!("unrecognized rule type {:?}", kind.name)));
         }
-        let (mut characters, mut min_chars) = (Vec::new(), 0);
+        let mut characters = Vec::new();
+        let mut min_chars = 0;
         for setting in settings {
             match (setting.name.as_str(), setting.node.to_json()) {
                 ("charset", Value::String(text)) => characters = text.chars().collect(),
@@ -132,14 +144,18 @@ fn parse_hcl(policy: &str) -> Result<PasswordGenerator, HclError> {
                 _ => return Err(unknown_key_error(setting)),
             }
         }
-        rules.push((sorted_unique(characters), min_chars));
+        rules.push(CharsetRule {
+            charset: sorted_unique(characters),
+            min_chars,
+        });
     }
-    let all_characters = rules.iter().flat_map(|(characters, _)| characters).copied();
-    let characters = sorted_unique(all_characters.collect());
-    rules.retain(|(_, min_chars)| *min_chars > 0);
+
+    let all_characters = rules.iter().flat_map(|rule| &rule.charset).copied();
+    let charset = sorted_unique(all_characters.collect());
+    rules.retain(|rule| rule.min_chars > 0);
     Ok(PasswordGenerator {
         length,
-        charset: characters,
+        charset,
         rules,
     })
 }
@@ -164,11 +180,11 @@ impl PasswordGenerator {
     fn generate(&self, max_attempts: u32) -> Result<Secret, Failure> {
         for _ in 0..max_attempts {
             let password = random_string(&self.charset, self.length)?;
-            let is_satisfied = |(characters, min_chars): &(Vec<char>, usize)| {
+            let is_satisfied = |rule: &CharsetRule| {
                 let matching = password
                     .chars()
-                    .filter(|character| characters.binary_search(character).is_ok());
-                matching.count() >= *min_chars
+                    .filter(|character| rule.charset.binary_search(character).is_ok());
+                matching.count() >= rule.min_chars
             };
             if self.rules.iter().all(is_satisfied) {
                 return Ok(password.into());
@@ -180,10 +196,10 @@ impl PasswordGenerator {
     }
 }
 
-/// `length` random ones of `characters`, each equally likely.
+/// Generates a string of `length` characters, each drawn uniformly from `characters`.
 fn random_string(characters: &[char], length: usize) -> Result<Zeroizing<String>, RandomError> {
     let count = u32::try_from(characters.len()).unwrap_or(u32::MAX).max(1);
-    // Numbers above the last multiple would make the first characters likelier.
+    // Numbers from the last multiple of `count` upwards are rejected, because they would cause modulo bias.
     let unbiased_limit = u32::MAX - u32::MAX % count;
     let mut text = Zeroizing::new(String::with_capacity(length * 4));
     let mut random = Zeroizing::new([0_u8; 256]);
@@ -192,8 +208,9 @@ fn random_string(characters: &[char], length: usize) -> Result<Zeroizing<String>
         crate::random::fill(&mut *random)?;
         let (numbers, _) = random.as_chunks::<4>();
         for number in numbers.iter().map(|bytes| u32::from_ne_bytes(*bytes)) {
-            let character = characters.get((number % count) as usize);
-            if let Some(character) = character.filter(|_| number < unbiased_limit && remaining > 0)
+            if number < unbiased_limit
+                && remaining > 0
+                && let Some(character) = characters.get((number % count) as usize)
             {
                 text.push(*character);
                 remaining -= 1;

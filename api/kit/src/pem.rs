@@ -1,4 +1,4 @@
-//! PEM (RFC 7468), as files and clients bring it: with text between the blocks, indentation, any line ending, or all on one line.
+//! Encodes and leniently decodes PEM (RFC 7468). The input may have text between the blocks, indentation, any line ending, or a whole block on one line.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
@@ -15,17 +15,17 @@ const DASHES: &str = "-----";
 
 /// One decoded block.
 pub struct PemBlock {
-    /// Such as `CERTIFICATE`.
+    /// The block's label, such as `CERTIFICATE`.
     pub label: String,
-    /// Wiped on drop: it may be a key.
+    /// The decoded content. Wiped on drop, because it may be a key.
     pub der: Zeroizing<Vec<u8>>,
 }
 
-/// Why a text cannot be used. No message has any of the text.
+/// Why PEM input cannot be used. The messages quote none of the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PemError {
-    /// A block is cut off.
+    /// A block is truncated.
     #[error("a PEM block has no matching END line")]
     Unterminated,
     /// A block's content does not decode.
@@ -47,7 +47,7 @@ pub fn blocks(text: &str) -> Result<Vec<PemBlock>, PemError> {
     decode_matching_blocks(text, |label| label != "EC PARAMETERS")
 }
 
-/// The content of the first of the [`blocks`]; `None` if there is none, or the text is damaged.
+/// The content of the first of the [`blocks`], or `None` if there is none or the text is malformed.
 #[must_use]
 pub fn first(text: &str) -> Option<Zeroizing<Vec<u8>>> {
     Some(blocks(text).ok()?.into_iter().next()?.der)
@@ -71,17 +71,17 @@ pub fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError
 pub fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
     let blocks = decode_matching_blocks(text, |label| label.ends_with("PRIVATE KEY"))?;
     let block = blocks.first().ok_or(PemError::NoPrivateKey)?;
-    // By its content: some tools write PKCS #8 under another label.
+    // Detect the format from the content: some tools write PKCS #8 under another label.
     let key = PrivateKeyDer::try_from(block.der.as_slice());
     key.map(|key| key.clone_key())
         .map_err(|_| PemError::NoPrivateKey)
 }
 
-/// `der` as one block with a final newline.
+/// Encodes `der` as one block with a final newline.
 #[must_use]
 pub fn encode(label: &str, der: &[u8]) -> Zeroizing<String> {
     let text = Zeroizing::new(BASE64_STANDARD.encode(der));
-    // Large enough from the start: a text that grows leaves copies behind.
+    // Preallocated, because a reallocation would leave an unwiped copy behind.
     let mut out = Zeroizing::new(String::with_capacity(
         text.len() * 65 / 64 + 2 * label.len() + 40,
     ));
@@ -94,7 +94,7 @@ pub fn encode(label: &str, der: &[u8]) -> Zeroizing<String> {
     out
 }
 
-/// Rejects PEM in a request's `field` that version 0.1.0 cannot read, in a cluster at feature level `active`.
+/// Rejects PEM in a request's `field` that version 0.1.0 cannot read, unless `feature_level` allows it.
 pub(crate) fn require_level(field: &str, value: &Value, feature_level: u32) -> Result<(), Failure> {
     match value {
         Value::String(text) => {
@@ -115,7 +115,7 @@ pub(crate) fn require_level(field: &str, value: &Value, feature_level: u32) -> R
     }
 }
 
-/// Asks the parser that version 0.1.0 uses for this field.
+/// Checks `text` with the parser that version 0.1.0 uses for this field.
 fn is_readable_at_level_1(field: &str, text: &str) -> bool {
     if ["jwt_validation_pubkeys", "pem_keys", "crl"].contains(&field) {
         return first(text).is_none() || x509_parser::pem::parse_x509_pem(text.as_bytes()).is_ok();
@@ -125,12 +125,13 @@ fn is_readable_at_level_1(field: &str, text: &str) -> bool {
         && (private_key(text).is_err() || PrivateKeyDer::from_pem_slice(text.as_bytes()).is_ok())
 }
 
-/// Decodes the blocks whose label `is_wanted`.
+/// Decodes the blocks whose label satisfies `label_matches`.
 fn decode_matching_blocks(
     text: &str,
     label_matches: impl Fn(&str) -> bool,
 ) -> Result<Vec<PemBlock>, PemError> {
-    let (mut blocks, mut rest) = (Vec::new(), text);
+    let mut blocks = Vec::new();
+    let mut rest = text;
     while let Some((before, block)) = rest.split_once(BEGIN) {
         rest = block;
         // A CA that an operator has commented out must not be trusted.

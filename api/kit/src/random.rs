@@ -20,17 +20,17 @@ impl From<RandomError> for Failure {
     }
 }
 
-/// Mixes a second source into random bytes; `false`: it has nothing to give.
+/// Mixes a second entropy source into random bytes. Returns `false` if that source is unavailable.
 pub type Augmentation = fn(&mut [u8]) -> bool;
 
 static AUGMENTATION: OnceLock<Augmentation> = OnceLock::new();
 
-/// Has `mix` applied to all random bytes that this module gives from now on. The first call in a process counts.
+/// Applies `mix` to all random bytes that this module generates from now on. Only the first call in a process has an effect.
 pub fn augment_entropy(mix: Augmentation) {
     AUGMENTATION.get_or_init(|| mix);
 }
 
-/// Whether a second source is mixed in now.
+/// Whether a second entropy source is currently mixed in.
 pub(crate) fn is_augmented() -> bool {
     AUGMENTATION.get().is_some_and(|mix| mix(&mut []))
 }
@@ -43,34 +43,34 @@ pub(crate) fn fill(bytes: &mut [u8]) -> Result<(), RandomError> {
     Ok(())
 }
 
-/// `len` random bytes.
+/// Generates `len` random bytes.
 pub fn bytes(len: usize) -> Result<Zeroizing<Vec<u8>>, RandomError> {
     let mut bytes = Zeroizing::new(vec![0; len]);
     fill(&mut bytes)?;
     Ok(bytes)
 }
 
-/// A random UUID, which can serve as a secret: 122 bits.
+/// Generates a random UUID. It has 122 random bits, so it can serve as a secret.
 pub fn uuid() -> Result<String, RandomError> {
     let mut bytes = Zeroizing::new([0; 16]);
     fill(&mut *bytes)?;
     Ok(uuid_from_bytes(*bytes))
 }
 
-/// A UUID of bytes that look random; it keeps 122 bits of them.
+/// Formats random or pseudorandom bytes as a UUID, which keeps 122 of their bits.
 #[must_use]
 pub fn uuid_from_bytes(bytes: [u8; 16]) -> String {
     let uuid = uuid::Builder::from_random_bytes(bytes).into_uuid();
     Uuid::to_string(&uuid)
 }
 
-/// `len` random characters of 0-9A-Za-z, each equally likely.
+/// Generates `len` characters, each drawn uniformly from `0-9A-Za-z`.
 pub fn base62(len: usize) -> Result<Zeroizing<String>, RandomError> {
     let mut text = Zeroizing::new(String::with_capacity(len));
     let mut random = Zeroizing::new([0_u8; 64]);
     while text.len() < len {
         fill(&mut *random)?;
-        // 248 = 4 × 62: larger bytes would make the first characters likelier.
+        // 248 = 4 × 62. Larger bytes would cause modulo bias.
         let usable = random.iter().filter(|byte| **byte < 248);
         for byte in usable.take(len - text.len()) {
             if let Some(character) = BASE62.get(usize::from(byte % 62)) {
@@ -81,7 +81,7 @@ pub fn base62(len: usize) -> Result<Zeroizing<String>, RandomError> {
     Ok(text)
 }
 
-/// An HMAC of `text` as a UUID, which keeps 122 bits of it. Spaces around `text` do not count, as in Vault.
+/// Formats the HMAC-SHA-256 of `text` as a UUID, which keeps 122 bits of it. `text` is trimmed first, as in Vault.
 pub fn hmac_uuid(key: &str, text: &str) -> Result<String, Failure> {
     let hash = crate::crypto::HmacSha256::new(key.as_bytes()).sign(&[text.trim().as_bytes()]);
     let half = hash.first_chunk();

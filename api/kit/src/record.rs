@@ -1,16 +1,14 @@
 //! Strict decoding of stored JSON records.
 //!
-//! A field that this build does not know was written by a newer one and may be a restriction. Ignoring it would fail open, and the
-//! next update would erase it, so the record is refused instead. Requests are not decoded here: see [`fields`](crate::fields).
+//! A field that this build does not know was written by a newer one and may be a restriction. Ignoring it would fail open, and the next update would erase it, so the record is rejected instead. Requests are not decoded here: see [`fields`](crate::fields).
 //!
 //! Invariants
-//! - The error holds nothing of the record, not even a field's name: the keys of a map are user data.
-//! - `flatten`, `untagged` and `tag` buffer their input, which hides unknown fields from this decoder. The test of the `schema` crate
-//!   refuses them in stored types.
+//! - The error contains nothing from the record, not even a field's name, because the keys of a map are user data.
+//! - `flatten`, `untagged` and `tag` buffer their input, which hides unknown fields from this decoder. The test of the `schema` crate rejects them in stored types.
 
 use serde::de::DeserializeOwned;
 
-/// Why a stored record was refused. The caller adds the kind of record.
+/// Why a stored record was rejected. The caller adds the kind of record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// Not JSON of the expected type. An enum variant of a newer version ends up here too.
@@ -21,7 +19,7 @@ pub enum RecordError {
     UnknownField,
 }
 
-/// Decodes a stored JSON record, and refuses it if it has an unknown field at any depth.
+/// Decodes a stored JSON record, and rejects it if it has an unknown field at any depth.
 pub fn decode<T: DeserializeOwned>(stored: &[u8]) -> Result<T, RecordError> {
     let mut json = serde_json::Deserializer::from_slice(stored);
     let mut has_unknown_field = false;

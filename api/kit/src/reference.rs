@@ -1,6 +1,6 @@
 //! `?help=1` and OpenAPI, generated from the endpoint tables and the doc comments of their request and response types.
 //!
-//! A field declares what its type does not show with `#[schemars(extend("enum" = […], "default" = …, "format" = "duration"))]`.
+//! A field declares constraints that its type does not express with `#[schemars(extend("enum" = […], "default" = …, "format" = "duration"))]`.
 
 mod openapi;
 mod schema;
@@ -18,12 +18,12 @@ use super::{Failure, IntoResponse as _, PlainJson, Response, Row};
 #[allow(deprecated)]
 pub use crate::compat::reference::*;
 
-/// The fields of a schema: name, type, description.
+/// Returns the name, type and description of each field of a schema.
 pub fn fields(schema: &Value) -> impl Iterator<Item = (&str, &str, &str)> {
     properties(schema).map(|(name, field)| {
         let text = |key| field.get(key).and_then(Value::as_str);
         let kind = text("type").or_else(|| {
-            // Of an `Option`: its type, and null.
+            // An `Option` has an array of its inner type and `null`.
             field.get("type")?.as_array()?.first()?.as_str()
         });
         (
@@ -48,17 +48,17 @@ pub fn response_schema(row: &Row) -> Value {
 
 /// A field of an OpenAPI schema, as help and the manual show it.
 pub struct SchemaField<'a> {
-    /// Its name.
+    /// The field's name.
     pub name: &'a str,
     /// `string`, `integer`, `duration`, `array` and so on.
     pub kind: &'a str,
-    /// Its doc comment.
+    /// The field's doc comment.
     pub description: &'a str,
-    /// Whether a request must have it.
+    /// Whether a request must include the field.
     pub is_required: bool,
-    /// The values that it or its items may have; empty if they are not fixed.
+    /// The allowed values of the field or of its items. Empty if any value is allowed.
     pub values: Vec<String>,
-    /// The value that applies if it is omitted.
+    /// The value that applies if the field is omitted.
     pub default: Option<String>,
 }
 
@@ -84,7 +84,7 @@ pub fn describe_fields(schema: &Value) -> impl Iterator<Item = SchemaField<'_>> 
     })
 }
 
-/// A value as it is written on the command line.
+/// Formats a value as it is written on the command line.
 fn format_value(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -105,7 +105,7 @@ struct PathHelpResponse {
     openapi: Value,
 }
 
-/// The answer to `?help=1` for a mount: all rows of the table `name`.
+/// Builds the `?help=1` response for a mount, which lists the documented rows of the table `name`.
 pub(crate) fn mount_help(
     name: &str,
     description: &str,
@@ -127,22 +127,25 @@ pub(crate) fn mount_help(
     .answer()
 }
 
-/// The answer to `?help=1`: as in Vault about a path, whatever the operation.
+/// Builds the `?help=1` response for a path. As in Vault, it covers every operation on `pattern`.
 pub(crate) fn path_help(
     name: &str,
-    about: &str,
+    description: &str,
     rows: &[&Row],
     pattern: &str,
     path: &str,
 ) -> Result<Response, Failure> {
     let rows = || rows.iter().filter(|row| row.pattern == pattern);
-    let mut help = format!("Request:        {path}\nMatching Route: {pattern}\n\n{about}\n");
+    let mut help = format!("Request:        {path}\nMatching Route: {pattern}\n\n{description}\n");
     for row in rows() {
         // Writing to a String cannot fail.
         let _ = write!(help, "\n## {:?}: {}\n", row.operation, row.help);
         for field in describe_fields(&request_schema(row)) {
-            let (name, kind, about) = (field.name, field.kind, field.description);
-            let _ = write!(help, "\n    {name} ({kind})\n        {about}\n");
+            let _ = write!(
+                help,
+                "\n    {} ({})\n        {}\n",
+                field.name, field.kind, field.description
+            );
             if !field.values.is_empty() {
                 let _ = writeln!(help, "        Values: {}", field.values.join(", "));
             }
@@ -151,6 +154,7 @@ pub(crate) fn path_help(
             }
         }
     }
+
     PlainJson(PathHelpResponse {
         help,
         see_also: Vec::new(),

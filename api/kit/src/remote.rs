@@ -1,15 +1,13 @@
-//! Calls to other servers over HTTP: identity providers, the Kubernetes API, lists of revoked certificates.
+//! Outbound HTTP requests, for example to identity providers, the Kubernetes API and CRL distribution points.
 //!
 //! Invariants
-//! - Whom a call goes to is what an operator has configured, or what was named by a party that the
-//!   operator trusts. No client of ours names an address.
-//! - A server shows a certificate that the call's [`ServerTrust`] covers; there is no switch that takes any.
-//! - A redirect is followed on the same server only, so that neither secrets nor questions go elsewhere.
-//! - Every attempt ends by [`REQUEST_TIMEOUT`], and takes an answer of bounded size. A call is repeated only if it has a [`Retry`].
-//! - Proxies are those of the environment: `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. As in Go, a loopback address is never
-//!   reached through one.
+//! - The destination is configured by an operator, or named by a party that the operator trusts. Clients never supply an address.
+//! - A server must present a certificate that the request's [`ServerTrust`] accepts. Verification cannot be disabled.
+//! - Redirects are followed only within the same origin, so that neither secrets nor queries reach another server.
+//! - Every attempt is limited to [`REQUEST_TIMEOUT`] and to a bounded response size. A request is retried only if it has a [`Retry`].
+//! - Proxies come from the environment: `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. As in Go, a loopback address is never reached through one.
 //!
-//! A handler may be called several times for one request. What it asks of others belongs into a [`FetchCache`](super::memory::FetchCache).
+//! A handler may be called several times for one request, so it should fetch through a [`FetchCache`](super::fetch_cache::FetchCache).
 
 use std::{
     error::Error as _,
@@ -31,55 +29,55 @@ use super::{
 #[allow(deprecated)]
 pub use crate::compat::remote::*;
 
-/// Longest time for a call, from connecting to the last byte.
+/// Time limit for one attempt, from connecting to the last byte of the response.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Largest answer, bytes, if the call says nothing else.
+/// Maximum response size, unless [`OutboundRequest::max_response_bytes`] sets another.
 const DEFAULT_MAX_RESPONSE_BYTES: usize = 1 << 20;
 const MAX_REDIRECTS: usize = 5;
-/// Sets of certificate authorities for which connections are kept.
+/// Maximum number of cached HTTP clients. Each has the connection pool for one trust and proxy configuration.
 const MAX_CLIENTS: usize = 64;
-/// Before the first retry, at most. It doubles up to [`MAX_BACKOFF`].
+/// Maximum delay before the first retry. It doubles up to [`MAX_BACKOFF`].
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
-/// No retry starts later than this after the first attempt, so a call ends well before its client's request does.
+/// No retry starts later than this after the first attempt, so that the outbound request finishes well before the client's request times out.
 const RETRY_WINDOW: Duration = Duration::from_secs(12);
 
-/// Why there is no answer. The texts are for operators; they hold nothing of what was sent.
+/// Why an outbound request got no response. The messages are for operators and contain none of the request's data.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OutboundError {
-    /// The address cannot be used.
+    /// The URL is invalid, or its scheme is not HTTP or HTTPS.
     #[error("the address is not an http:// or https:// URL")]
     Address,
-    /// The operator's certificate authorities cannot be used.
+    /// The configured CA certificates are invalid.
     #[error("the CA certificates are not valid PEM certificates")]
     Authorities,
-    /// A name in `server_names` is none.
+    /// A name in [`ServerTrust::server_names`] is neither a DNS name nor an IP address.
     #[error("an allowed server name is not valid")]
     ServerName,
-    /// No connection, a certificate that is not trusted, a connection that broke.
+    /// The connection failed or was interrupted, or the server's certificate is not trusted.
     #[error("{0}")]
     Broken(String),
-    /// Nothing came in time.
+    /// The connection or the response timed out.
     #[error("the request timed out")]
     Timeout,
-    /// The answer is larger than it may be.
+    /// The response exceeds the size limit.
     #[error("the response is too large")]
     TooLarge,
 }
 
-/// Whom to take for the right server.
+/// How the server's TLS certificate is verified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerTrust {
-    /// Certificate authorities in PEM; a server's own certificate will do, too. Empty: the system's.
+    /// Trusted CA certificates in PEM. A server's own certificate is accepted here too. Empty uses the system's CAs.
     pub ca_pem: String,
-    /// Names that the certificate may have, any of them, instead of the one in the URL.
+    /// If not empty, the certificate must match one of these names instead of the URL's host.
     pub server_names: Vec<String>,
     /// OIDs of unknown critical extensions that the server's certificates may have.
     pub ignored_extensions: Vec<String>,
 }
 
-/// When a call is repeated: after a connection error, a timeout or a transient response. Only for calls that are safe to repeat.
+/// The policy for retrying after a connection error, a timeout or a transient response. Use it only for requests that are safe to repeat.
 #[derive(Clone, Copy, Debug)]
 pub struct Retry {
     /// Attempts after the first.
@@ -101,7 +99,7 @@ impl Retry {
     };
 }
 
-/// What is asked.
+/// A builder for an outbound HTTP request.
 pub struct OutboundRequest<'a> {
     method: Method,
     url: &'a str,
@@ -114,17 +112,17 @@ pub struct OutboundRequest<'a> {
     bypasses_proxy: bool,
 }
 
-/// What was answered.
+/// The response to an [`OutboundRequest`].
 #[derive(Debug)]
 pub struct OutboundResponse {
     /// HTTP status.
     pub status: u16,
-    /// Wiped on drop: it may be a token.
+    /// The body. Wiped on drop, because it may contain a token.
     pub body: ZeroizingVec,
 }
 
 impl OutboundResponse {
-    /// Whether the status says so.
+    /// Whether the status is 2xx.
     #[must_use]
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
@@ -138,7 +136,7 @@ impl OutboundResponse {
 }
 
 impl<'a> OutboundRequest<'a> {
-    /// GET.
+    /// Creates a GET request that accepts JSON.
     #[must_use]
     pub fn get(url: &'a str, trust: &'a ServerTrust) -> Self {
         Self {
@@ -154,7 +152,7 @@ impl<'a> OutboundRequest<'a> {
         }
     }
 
-    /// POST of `body`.
+    /// Creates a POST request with `body`.
     #[must_use]
     pub fn post(
         url: &'a str,
@@ -168,7 +166,7 @@ impl<'a> OutboundRequest<'a> {
         request.header("content-type", content_type)
     }
 
-    /// PUT of `body`.
+    /// Creates a PUT request with `body`.
     #[must_use]
     pub fn put(
         url: &'a str,
@@ -182,7 +180,7 @@ impl<'a> OutboundRequest<'a> {
         }
     }
 
-    /// DELETE.
+    /// Creates a DELETE request.
     #[must_use]
     pub fn delete(url: &'a str, trust: &'a ServerTrust) -> Self {
         Self {
@@ -191,7 +189,7 @@ impl<'a> OutboundRequest<'a> {
         }
     }
 
-    /// With a header more; the last one of a name counts.
+    /// Sets a header, replacing any earlier value.
     #[must_use]
     pub fn header(mut self, name: &'a str, value: &str) -> Self {
         self.headers.retain(|(other, _)| *other != name);
@@ -199,53 +197,55 @@ impl<'a> OutboundRequest<'a> {
         self
     }
 
-    /// With a bearer token.
+    /// Authenticates with a bearer token.
     #[must_use]
     pub fn bearer(self, token: &str) -> Self {
         let value = Zeroizing::new(["Bearer ", token].concat());
         self.header("authorization", &value)
     }
 
-    /// With a name and a password.
+    /// Authenticates with HTTP basic authentication.
     #[must_use]
     pub fn basic_auth(mut self, name: &'a str, password: &'a str) -> Self {
         self.basic_auth = Some((name, password));
         self
     }
 
-    /// With an answer of up to `most` bytes.
+    /// Sets the maximum size of the response body.
     #[must_use]
     pub fn max_response_bytes(mut self, max_bytes: usize) -> Self {
         self.max_response_bytes = max_bytes;
         self
     }
 
-    /// With retries, after an exponential backoff.
+    /// Enables retries with exponential backoff.
     #[must_use]
     pub fn with_retry(mut self, retry: Retry) -> Self {
         self.retry = retry;
         self
     }
 
-    /// Never through a proxy: for link-local services, such as a cloud's instance metadata.
+    /// Bypasses any proxy. Use it for link-local services, such as a cloud's instance metadata.
     #[must_use]
     pub fn no_proxy(mut self) -> Self {
         self.bypasses_proxy = true;
         self
     }
 
-    /// Sends it, and returns the outcome of the last attempt.
+    /// Sends the request, and returns the outcome of the last attempt.
     ///
     /// # Errors
-    /// See [`OutboundError`]. An answer, whatever its status, is no error.
+    /// See [`OutboundError`]. A response is never an error, whatever its status.
     pub async fn send(self) -> Result<OutboundResponse, OutboundError> {
         let url: Url = self.url.parse().map_err(|_| OutboundError::Address)?;
         if !matches!(url.scheme(), "http" | "https") {
             return Err(OutboundError::Address);
         }
         let client = cached_client(self.trust, self.bypasses_proxy || is_loopback(&url))?;
+
         let deadline = Instant::now() + RETRY_WINDOW;
-        let (mut retries, mut backoff) = (0, INITIAL_BACKOFF);
+        let mut retries = 0;
+        let mut backoff = INITIAL_BACKOFF;
         loop {
             let outcome = self.send_once(&client, url.clone()).await;
             let is_transient = match &outcome {
@@ -257,7 +257,8 @@ impl<'a> OutboundRequest<'a> {
                 return outcome;
             }
             sleep(with_jitter(backoff)).await;
-            (retries, backoff) = (retries + 1, MAX_BACKOFF.min(backoff * 2));
+            retries += 1;
+            backoff = MAX_BACKOFF.min(backoff * 2);
         }
     }
 
@@ -276,6 +277,7 @@ impl<'a> OutboundRequest<'a> {
         if !self.body.is_empty() {
             request = request.body(bytes::Bytes::from_owner(self.body.clone()));
         }
+
         let mut response = request.send().await.map_err(to_outbound_error)?;
         let status = response.status().as_u16();
         let mut body = ZeroizingVec::default();
@@ -289,12 +291,12 @@ impl<'a> OutboundRequest<'a> {
     }
 }
 
-/// Between half and all of `backoff`, so that calls which failed together are not repeated together.
+/// Returns between half and all of `backoff`, so that requests that failed together are not retried together.
 fn with_jitter(backoff: Duration) -> Duration {
     backoff / 100 * (50 + getrandom::u32().unwrap_or_default() % 51)
 }
 
-/// What went wrong, with its causes and without the URL, in which there may be secrets.
+/// Converts an error, including its causes but not the URL, which may contain secrets.
 fn to_outbound_error(error: reqwest::Error) -> OutboundError {
     if error.is_timeout() {
         return OutboundError::Timeout;
@@ -312,22 +314,34 @@ fn to_outbound_error(error: reqwest::Error) -> OutboundError {
     OutboundError::Broken(text)
 }
 
-/// Keeps connections open for whoever asks a server again under the same trust.
+struct CachedClient {
+    trust: ServerTrust,
+    bypasses_proxy: bool,
+    client: Client,
+}
+
+/// Returns a shared client, so that requests with the same trust and proxy configuration reuse connections.
 fn cached_client(trust: &ServerTrust, bypasses_proxy: bool) -> Result<Client, OutboundError> {
-    static CLIENTS: Mutex<Vec<(ServerTrust, bool, Client)>> = Mutex::new(Vec::new());
+    static CLIENTS: Mutex<Vec<CachedClient>> = Mutex::new(Vec::new());
     let lock = || CLIENTS.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some((.., client)) = lock().iter().find(|(cached_trust, cached_bypass, _)| {
-        cached_trust == trust && *cached_bypass == bypasses_proxy
-    }) {
-        return Ok(client.clone());
+    if let Some(cached) = lock()
+        .iter()
+        .find(|cached| cached.trust == *trust && cached.bypasses_proxy == bypasses_proxy)
+    {
+        return Ok(cached.client.clone());
     }
-    // Reading the system's certificates takes milliseconds: not while others wait.
+
+    // Built outside the lock, because reading the system's certificates takes milliseconds.
     let client = build_client(trust, bypasses_proxy)?;
     let mut clients = lock();
     if clients.len() >= MAX_CLIENTS {
         clients.remove(0);
     }
-    clients.push((trust.clone(), bypasses_proxy, client.clone()));
+    clients.push(CachedClient {
+        trust: trust.clone(),
+        bypasses_proxy,
+        client: client.clone(),
+    });
     Ok(client)
 }
 
@@ -345,12 +359,11 @@ fn build_client(trust: &ServerTrust, bypasses_proxy: bool) -> Result<Client, Out
             attempt.follow()
         }
     });
-    let builder = Client::builder();
-    let builder = if bypasses_proxy {
-        builder.no_proxy()
-    } else {
-        builder
-    };
+
+    let mut builder = Client::builder();
+    if bypasses_proxy {
+        builder = builder.no_proxy();
+    }
     builder
         .tls_backend_preconfigured(trust.client_config()?)
         .redirect(redirects)
@@ -364,7 +377,7 @@ fn build_client(trust: &ServerTrust, bypasses_proxy: bool) -> Result<Client, Out
 }
 
 impl ServerTrust {
-    /// For who just needs a CA.
+    /// Trusts the CAs in `ca_pem`, with no other options.
     #[must_use]
     pub fn from_ca_pem(ca_pem: &str) -> Self {
         Self {
@@ -373,25 +386,26 @@ impl ServerTrust {
         }
     }
 
-    /// Finds what cannot be used, before the first call.
+    /// Validates the configuration without sending a request.
     pub fn check(&self) -> Result<(), OutboundError> {
         self.client_config().map(drop)
     }
 
-    /// What verifies servers, for protocols other than HTTP.
+    /// Builds the certificate verifier, which protocols other than HTTP can use too.
     ///
     /// # Errors
-    /// The authorities or names cannot be used.
+    /// The CA certificates or the server names are invalid.
     pub fn verifier(&self) -> Result<Arc<dyn ServerCertVerifier>, OutboundError> {
         let trusted = match self.ca_pem.trim() {
             "" => tls::system_roots(),
             text => pem::certificates(text).map_err(|_| OutboundError::Authorities)?,
         };
-        let verifier = ServerVerifier::new(ServerVerificationMode::Full, trusted);
-        let verifier = verifier.map_err(|_| OutboundError::Authorities)?;
-        let verifier = verifier.ignoring_extensions(&self.ignored_extensions);
-        let verifier = verifier.with_names(&self.server_names);
-        Ok(Arc::new(verifier.map_err(|_| OutboundError::ServerName)?))
+        let verifier = ServerVerifier::new(ServerVerificationMode::Full, trusted)
+            .map_err(|_| OutboundError::Authorities)?
+            .ignoring_extensions(&self.ignored_extensions)
+            .with_names(&self.server_names)
+            .map_err(|_| OutboundError::ServerName)?;
+        Ok(Arc::new(verifier))
     }
 
     fn client_config(&self) -> Result<ClientConfig, OutboundError> {
@@ -402,7 +416,7 @@ impl ServerTrust {
     }
 }
 
-/// Whether `url` names this machine, so that no proxy of the environment applies.
+/// Whether `url` refers to this machine, in which case no proxy is used.
 #[must_use]
 pub fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default();

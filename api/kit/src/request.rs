@@ -12,7 +12,7 @@ use super::{
 #[allow(deprecated)]
 pub use crate::compat::request::*;
 
-/// What a request wants, whatever method it came with.
+/// The logical operation of a request, independent of its HTTP method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Operation {
     /// GET.
@@ -28,7 +28,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// All there are, in the order of their numbers.
+    /// All operations, in the order of their discriminants.
     pub const ALL: [Self; 5] = [
         Self::Read,
         Self::List,
@@ -37,7 +37,7 @@ impl Operation {
         Self::Delete,
     ];
 
-    /// Whether it may change something.
+    /// Whether the operation is a write, a patch or a delete.
     #[must_use]
     pub const fn is_write(self) -> bool {
         match self {
@@ -46,7 +46,7 @@ impl Operation {
         }
     }
 
-    /// Whether its body is read. What others say stands in their query.
+    /// Whether the fields come from the body. The other operations take them from the query.
     #[must_use]
     pub fn has_body(self) -> bool {
         match self {
@@ -56,43 +56,43 @@ impl Operation {
     }
 }
 
-/// What a token may do on a path: Vault's capabilities, a bit each.
+/// A token's capabilities on a path, as a bit set.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Capabilities(pub u16);
 
 impl Capabilities {
-    /// Nothing, whatever other policies say.
+    /// `deny`: forbids everything, whatever other policies grant.
     pub const DENY: Self = Self(1);
-    /// Making what is not there.
+    /// `create`: a write to an object that does not exist, on an endpoint with an existence check.
     pub const CREATE: Self = Self(1 << 1);
-    /// Reading.
+    /// `read`.
     pub const READ: Self = Self(1 << 2);
-    /// Changing what is there, and every write that does not tell the two apart.
+    /// `update`: a write to an existing object, and every write to an endpoint without an existence check.
     pub const UPDATE: Self = Self(1 << 3);
-    /// Deleting.
+    /// `delete`.
     pub const DELETE: Self = Self(1 << 4);
-    /// Listing.
+    /// `list`.
     pub const LIST: Self = Self(1 << 5);
-    /// What is dangerous besides.
+    /// `sudo`: required on root-protected endpoints, in addition to the operation's capability.
     pub const SUDO: Self = Self(1 << 6);
-    /// Changing a part of what is there.
+    /// `patch`: a partial update of an existing object.
     pub const PATCH: Self = Self(1 << 7);
-    /// Everything there is.
+    /// Every capability except `deny`.
     pub const ROOT: Self = Self(0b1111_1110);
 
-    /// Whether all of `wanted` are here.
+    /// Whether the set includes all of `required`.
     #[must_use]
     pub fn contains(self, required: Self) -> bool {
         self.0 & required.0 == required.0
     }
 
-    /// Those here and those of `more`.
+    /// Returns the capabilities that are in either set.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// What `operation` takes; a write may take [`Capabilities::CREATE`] instead.
+    /// The capability that `operation` requires. A write that creates an object may require [`Capabilities::CREATE`] instead.
     #[must_use]
     pub fn for_operation(operation: Operation) -> Self {
         match operation {
@@ -105,34 +105,33 @@ impl Capabilities {
     }
 }
 
-/// Whose request it is.
+/// The token that authenticated a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller<'a> {
-    /// Names in storage what belongs to the token alone. Empty for a batch token, whose end nobody notices, and outside the cubbyhole,
-    /// which alone is cleared at that end.
+    /// The token's cubbyhole ID: the name under which its private data is stored. Empty for a batch token, whose expiry the server does not track, and on every mount except the cubbyhole, which alone is cleared when the token expires or is revoked.
     pub owner: &'a str,
     /// The token's accessor.
     pub accessor: &'a str,
-    /// For people.
+    /// The token's display name.
     pub display_name: &'a str,
-    /// Empty: none.
+    /// The ID of the token's entity. Empty if it has none in the request's namespace.
     pub entity_id: &'a str,
-    /// When they logged in, milliseconds since the Unix epoch.
+    /// When the token was issued, in milliseconds since the Unix epoch.
     pub since_ms: u64,
 }
 
-/// When a user who gives wrong passwords has to wait.
+/// A mount's user lockout settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LockoutConfig {
-    /// Failed logins that are allowed.
+    /// The number of consecutive failed logins that locks a user out.
     pub threshold: u64,
-    /// Seconds for which nobody can log in as this user after that.
+    /// Seconds for which the user is locked out.
     pub duration: u64,
-    /// Seconds without a failed login after which counting starts anew.
+    /// Seconds without a failed login after which the count is reset.
     pub counter_reset: u64,
 }
 
-/// Vault's.
+/// Vault's defaults.
 impl Default for LockoutConfig {
     fn default() -> Self {
         Self {
@@ -143,101 +142,101 @@ impl Default for LockoutConfig {
     }
 }
 
-/// The mount that a request is for.
+/// The mount that a request was routed to.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestMount<'a> {
-    /// With a slash at the end, as `kv/` or `auth/approle/`; in a namespace, with its path in front.
+    /// The mount's full path, including any namespace, with a trailing slash: `kv/` or `auth/approle/`.
     pub path: &'a str,
-    /// Names it for ever.
+    /// The mount's permanent identifier.
     pub accessor: &'a str,
-    /// As the operator gave them.
+    /// The mount's options, as the operator set them.
     pub options: Option<&'a BTreeMap<String, String>>,
-    /// Seconds for which something is valid if nobody says otherwise.
+    /// The default TTL of leases and tokens, in seconds.
     pub default_lease_ttl: u64,
-    /// Seconds for which something is valid at most.
+    /// The maximum TTL of leases and tokens, in seconds.
     pub max_lease_ttl: u64,
-    /// Whether the HSM wraps what is marked for it.
+    /// Whether values that the engine marks for seal wrap are seal-wrapped.
     pub seal_wrap: bool,
-    /// `None`: users are never locked out.
+    /// The user lockout settings, or `None` if lockout is disabled.
     pub lockout: Option<LockoutConfig>,
 }
 
-/// The mounts of the request's namespace, for who must know whom an accessor names.
+/// Looks up the mounts of the request's namespace, and describes that namespace.
 pub trait MountLookup: Send + Sync {
-    /// Path (as `auth/approle/`) and type of the mount with this accessor.
+    /// Returns the path (such as `auth/approle/`) and the type of the mount with this accessor.
     fn by_accessor(&self, accessor: &str) -> Option<(String, String)>;
 
-    /// Id of the namespace.
+    /// The namespace's ID.
     fn namespace_id(&self) -> &str {
         "root"
     }
 
-    /// Whether the machine's own files, sockets and credentials may be used: only in the root, whose operators run it.
+    /// Whether the host's own files, sockets and credentials may be used. True only in the root namespace, whose operators run the host.
     fn may_use_host(&self) -> bool {
         self.namespace_path().is_empty()
     }
 
-    /// The namespace's path, with a slash at the end; empty for the root.
+    /// The namespace's path with a trailing slash. Empty for the root namespace.
     fn namespace_path(&self) -> &str {
         ""
     }
 }
 
-/// Whom tokens belong to, for templates as `{{identity.entity.name}}`.
+/// Gives handlers access to the identity store, mainly for templates such as `{{identity.entity.name}}`.
 #[async_trait]
 pub trait IdentityLookup: Send + Sync {
-    /// `template` for an entity. `None`: it is not known, or something that the template names is not.
+    /// Renders `template` for an entity. Returns `None` if the entity, or a value that the template refers to, does not exist.
     async fn fill(&self, entity_id: &str, template: &str) -> Result<Option<String>, Failure>;
 
-    /// The value at `path` in the identity store of the nearest parent namespace that has one: an MFA method that is enforced here.
+    /// Reads `path` from the identity store of the nearest ancestor namespace that has a value there. Used for an inherited MFA method that is enforced in this namespace.
     async fn inherited(&self, path: &str) -> Result<Option<ZeroizingVec>, Failure> {
         let _ = path;
         Ok(None)
     }
 }
 
-/// A request for one mount: its path decoded, its caller known, its body in memory.
+/// A request to one mount. Its path is decoded, its token is authenticated, and its body is in memory.
 #[derive(Clone, Copy)]
 pub struct Request<'a> {
-    /// What it wants.
+    /// The logical operation.
     pub operation: Operation,
-    /// Inside the mount: the text that policies were asked about, without the mount's path.
+    /// The path that policies were evaluated against, relative to the mount.
     pub path: &'a str,
-    /// What body or query say.
+    /// The fields of the body or the query.
     pub fields: &'a RequestFields,
-    /// The body as it came, for endpoints that [take bytes](super::Endpoint::takes_bytes); empty for others.
+    /// The raw body for endpoints that [accept one](super::Endpoint::accepts_raw_body). Empty for all others.
     pub body: &'a [u8],
-    /// `Authorization`, for protocols in which clients show there what is no token of this server; empty: they do not.
+    /// The raw `Authorization` header, or empty if it is absent. For protocols whose clients send credentials other than a Strongroom token in it.
     pub authorization: &'a str,
-    /// Asks what the endpoint does instead of doing it.
+    /// Whether the client requested the endpoint's help (`?help=1`). The handler is then not called.
     pub wants_help: bool,
-    /// `None` without a token.
+    /// The capabilities of the caller's token on the path, or `None` if the request is unauthenticated.
     pub rights: Option<Capabilities>,
-    /// `None` without a token.
+    /// The caller's token, or `None` if the request is unauthenticated.
     pub caller: Option<Caller<'a>>,
-    /// Who sent it.
+    /// The client's IP address.
     pub client: IpAddr,
-    /// The certificates it has shown, in DER, its own first: it has the key of that one, and nothing else is known of them.
+    /// The client's TLS certificate chain in DER, leaf first. The handshake has proved possession of the leaf's key. A handler must assume nothing else about the chain, and verify it itself.
     pub certificates: &'a [Vec<u8>],
-    /// Milliseconds since the Unix epoch.
+    /// The time of the request, in milliseconds since the Unix epoch.
     pub now_ms: u64,
-    /// When a lease is renewed; nothing for all others.
+    /// The parameters of a lease renewal. Zero for all other requests.
     pub renewal: RenewalParams,
-    /// Where it goes.
+    /// The mount that the request was routed to.
     pub mount: RequestMount<'a>,
-    /// All mounts.
+    /// The mounts of the request's namespace.
     pub mounts: &'a dyn MountLookup,
-    /// All entities.
+    /// The identity store of the request's namespace.
     pub identities: &'a dyn IdentityLookup,
-    /// The keys in an HSM that the mount may use.
+    /// The managed keys that the mount may use.
     pub managed_keys: &'a dyn ManagedKeys,
 }
 
-/// What a handler works with.
+/// The context that is passed to every handler.
 pub struct Cx<'a, E = ()> {
-    /// What the table is about besides stored data; most tables need nothing.
+    /// State that the handlers need besides storage. It is `()` for most tables.
     pub engine: &'a E,
-    /// The mount's own data.
+    /// The request's transaction on the mount's storage.
     pub store: &'a Transaction<'a>,
     /// The request.
     pub request: &'a Request<'a>,
@@ -252,13 +251,13 @@ impl<E> Clone for Cx<'_, E> {
 impl<E> Copy for Cx<'_, E> {}
 
 impl<E> Cx<'_, E> {
-    /// Seconds since the Unix epoch.
+    /// The time of the request, in seconds since the Unix epoch.
     #[must_use]
     pub fn now(&self) -> u64 {
         self.request.now_ms / 1000
     }
 
-    /// The page that a list request asks for; the whole list for any other operation.
+    /// The page that a list request selects. For any other operation, it is the whole list.
     pub fn page(&self) -> Result<Page, Failure> {
         let fields = self.request.fields;
         if self.request.operation != Operation::List || fields.is_empty() {
@@ -267,9 +266,10 @@ impl<E> Cx<'_, E> {
         Page::from_fields(fields)
     }
 
-    /// Seconds for which a lease with these times is valid from now on, given out or renewed by this request.
+    /// Calculates the TTL, in seconds from now, of a lease with this `ttl` and `max_ttl` that the request issues or renews.
     pub fn lease_ttl(&self, ttl: u64, max_ttl: u64) -> Result<u64, Failure> {
-        let (mount, renewal) = (&self.request.mount, self.request.renewal);
+        let mount = &self.request.mount;
+        let renewal = self.request.renewal;
         let calculation = TtlCalculation {
             ttl,
             max_ttl,

@@ -12,51 +12,51 @@ pub use super::json_text::{
 };
 use super::{Failure, Lease, TokenSettings};
 
-/// What stands around `data`.
+/// How `data` is embedded in the HTTP response body.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Envelope {
-    /// Vault's envelope.
+    /// Vault's standard envelope, with the object under `data`.
     #[default]
     Usual,
-    /// The same, with the fields of `data` beside it too, as old clients of `sys` expect.
+    /// The standard envelope, with the fields of `data` repeated at the top level, as old clients of `sys` expect.
     AlsoAtTop,
-    /// Nothing: the object is the answer.
+    /// No envelope: the object is the whole body.
     None,
-    /// Nothing, and `data` is no JSON: bytes of this content type, which go out as they are.
+    /// No envelope, and `data` is not JSON: its bytes are sent unchanged, with this content type.
     Raw(&'static str),
 }
 
-/// An answer. Who gives it adds the rest of the envelope: the request's id, the token, the lease's id.
+/// A handler's response. The core adds the rest of the envelope: the request ID, the token and the lease ID.
 #[derive(Debug, Default)]
 pub struct Response {
-    /// An object. Without it and `grant` the answer is a 204.
+    /// A JSON object, or raw bytes with [`Envelope::Raw`]. A response without content is a 204.
     pub data: Option<ZeroizingVec>,
-    /// What stands around it.
+    /// How `data` is embedded in the body.
     pub envelope: Envelope,
-    /// HTTP status, if it is not the usual one: health says by it what a node is.
+    /// Overrides the HTTP status. For example, the health endpoint reports a node's state with it.
     pub status: Option<u16>,
-    /// HTTP headers besides the usual ones, for protocols that want them. A name may come more than once.
+    /// Additional HTTP headers, for protocols that need them. A name may occur more than once.
     pub headers: Vec<(&'static str, String)>,
-    /// A login that succeeded.
+    /// A successful login, for which the core creates a token.
     pub grant: Option<Box<LoginGrant>>,
-    /// A token that was made, as its `auth` shows it: for who makes tokens, not for engines.
+    /// The `auth` object of an issued token, as JSON. Set by the core, not by engines.
     pub auth: Option<ZeroizingVec>,
-    /// What is given out is so for a time: see [`Response::with_lease`].
+    /// The lease for the secret in `data`: see [`Response::with_lease`].
     pub lease: Option<Box<Lease>>,
-    /// Of that lease: for who makes leases, not for engines.
+    /// The ID of the issued lease. Set by the core, not by engines.
     pub lease_id: String,
-    /// The same.
+    /// Whether the issued lease is renewable. Set by the core, not by engines.
     pub renewable: bool,
-    /// Seconds after which a reader should ask again, without a lease.
+    /// In a response without a lease, the seconds after which the client should read the value again.
     pub lease_duration: u64,
-    /// For people.
+    /// Warnings for the user.
     pub warnings: Vec<String>,
-    /// The request is refused, but what it has written stays: a failed login is counted. See [`IntoResponse`] for `Result`.
+    /// Fails the request with this error but still commits its writes, for example to count a failed login. See [`IntoResponse`] for `Result`.
     pub refusal: Option<Box<Failure>>,
 }
 
 impl Response {
-    /// The envelope around `data`.
+    /// Creates a response with `data` in the standard envelope.
     pub fn from_data(data: &impl Serialize) -> Result<Self, Failure> {
         Self::with_envelope(to_json_bytes(data), Envelope::Usual)
     }
@@ -73,21 +73,21 @@ impl Response {
         })
     }
 
-    /// What it gives out is revoked when the lease ends.
+    /// Attaches a lease. The secret in the response is revoked when the lease expires.
     #[must_use]
     pub fn with_lease(mut self, lease: Lease) -> Self {
         self.lease = Some(Box::new(lease));
         self
     }
 
-    /// With something for people to read.
+    /// Adds a warning for the user.
     #[must_use]
     pub fn with_warning(mut self, warning: impl Into<String>) -> Self {
         self.warnings.push(warning.into());
         self
     }
 
-    /// With the names of fields that were passed over. As in Vault an empty answer stays empty: programs look for its status.
+    /// Adds a warning that names the ignored fields, if there are any. As in Vault, an empty response stays empty, because clients check for its 204 status.
     #[must_use]
     pub fn with_unknown_fields_warning(mut self, unknown_fields: &[String]) -> Self {
         let is_empty = self.data.is_none()
@@ -104,16 +104,16 @@ impl Response {
     }
 }
 
-/// What can stand in a handler's `Ok`.
+/// A type that a handler can return in `Ok`.
 pub trait IntoResponse: Send + Sized + 'static {
-    /// What its `data` looks like.
+    /// The type whose JSON Schema documents the response's `data`.
     type Body: JsonSchema;
 
-    /// The answer.
+    /// Converts the value into a [`Response`].
     fn answer(self) -> Result<Response, Failure>;
 }
 
-/// 204.
+/// Responds with 204.
 impl IntoResponse for () {
     type Body = ();
 
@@ -122,7 +122,7 @@ impl IntoResponse for () {
     }
 }
 
-/// 204 for `None`.
+/// Responds with 204 for `None`.
 impl<R: IntoResponse> IntoResponse for Option<R> {
     type Body = R::Body;
 
@@ -131,7 +131,7 @@ impl<R: IntoResponse> IntoResponse for Option<R> {
     }
 }
 
-/// `Ok(Err(failure))` refuses the request and keeps what it has written. `Err(failure)` writes nothing.
+/// A handler that returns `Ok(Err(failure))` fails the request but commits its writes. One that returns `Err(failure)` writes nothing.
 impl<R: IntoResponse> IntoResponse for Result<R, Failure> {
     type Body = R::Body;
 
@@ -144,7 +144,7 @@ impl<R: IntoResponse> IntoResponse for Result<R, Failure> {
     }
 }
 
-/// For what the others cannot say.
+/// For responses that the typed wrappers cannot express.
 impl IntoResponse for Response {
     type Body = Map<String, Value>;
 
@@ -153,7 +153,7 @@ impl IntoResponse for Response {
     }
 }
 
-/// A struct under `data`.
+/// Responds with the struct under `data` in the standard envelope.
 #[derive(Debug)]
 pub struct Data<T>(pub T);
 
@@ -165,7 +165,7 @@ impl<T: Serialize + JsonSchema + Send + 'static> IntoResponse for Data<T> {
     }
 }
 
-/// A struct under `data`, whose fields stand beside it too.
+/// Responds with the struct under `data`, and repeats its fields at the top level.
 #[derive(Debug)]
 pub struct TopLevelData<T>(pub T);
 
@@ -177,7 +177,7 @@ impl<T: Serialize + JsonSchema + Send + 'static> IntoResponse for TopLevelData<T
     }
 }
 
-/// A struct that is the whole answer.
+/// Responds with the struct as the whole body, without an envelope.
 #[derive(Debug)]
 pub struct PlainJson<T>(pub T);
 
@@ -189,14 +189,14 @@ impl<T: Serialize + JsonSchema + Send + 'static> IntoResponse for PlainJson<T> {
     }
 }
 
-/// Bytes that are the whole answer: a certificate in DER, a text.
+/// Responds with a content type and raw bytes as the whole body, such as a DER certificate or plain text.
 #[derive(Debug)]
 pub struct RawResponse(pub &'static str, pub Vec<u8>);
 
 impl IntoResponse for RawResponse {
     type Body = ();
 
-    /// Without bytes it is a 204, which has a content type all the same.
+    /// An empty body is a 204 that still has the content type.
     fn answer(self) -> Result<Response, Failure> {
         let Self(content_type, bytes) = self;
         Ok(Response {
@@ -216,7 +216,7 @@ pub struct KeyList {
 }
 
 impl KeyList {
-    /// As data; 404 if there are none.
+    /// Wraps `keys` in a list response, or returns 404 if there are none.
     pub fn or_not_found(keys: Vec<String>) -> Result<Data<Self>, Failure> {
         if keys.is_empty() {
             return Err(Failure::NotFound);
@@ -253,12 +253,12 @@ pub struct LoginGrant {
     pub internal: BTreeMap<String, String>,
 }
 
-/// What an auth method says when one of its tokens is renewed.
+/// An auth method's decision on the renewal of one of its tokens.
 #[derive(Debug)]
 pub struct TokenRenewalDecision {
-    /// The token's settings from now on, or why it is not renewed.
+    /// The token's new settings, or the reason why the renewal is rejected.
     pub settings: Result<TokenSettings, Failure>,
-    /// The user's current groups, if the method can look them up. They take effect also if the renewal is refused.
+    /// The user's current groups, if the method can look them up. They take effect even if the renewal is rejected.
     pub group_aliases: Option<Vec<String>>,
 }
 

@@ -4,46 +4,55 @@ use serde_json::Value;
 
 use super::{Operation, RequestFields, UnsupportedField, fields::RawField, page};
 
-/// Who may call an endpoint.
+/// The authentication and authorization that an endpoint requires.
+///
+/// The core authenticates the token and evaluates its policies. [`Endpoints::handle_request`](crate::Endpoints::handle_request) then checks the resulting capabilities again before it calls the handler.
+///
+/// Only [`Capability`](Self::Capability) and [`Sudo`](Self::Sudo) make the table check capabilities. With every other variant, any further authorization is the handler's responsibility.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuthRequirement {
-    /// Without a token too; one that is shown does not matter.
+    /// No token is required. A token that is sent is ignored, so the handler never has a caller. Used for logins and public endpoints.
     None,
-    /// Without a token too; but one that is shown must be valid, and gives more.
+    /// No token is required, but a token that is sent must be valid, or the request is denied. The handler may return more to an authenticated caller.
     ValidIfPresent,
-    /// With or without a valid token; whatever is shown does no harm. The handler looks at the rights, if there are any.
+    /// No token is required, and an invalid token is treated as no token. The handler gets the caller and its capabilities if the token is valid.
     Optional,
-    /// Whoever shows a valid token. The handler looks at its rights.
+    /// A valid token is required, but no capability on the path. The handler gets the caller and its capabilities. The core makes one exception: unwrapping a token that is named in the request body requires a policy.
     AnyToken,
-    /// Whose policies give the capability that belongs to the operation.
+    /// A valid token with the operation's capability on the path is required: see [`Capabilities::for_operation`](crate::Capabilities::for_operation) and [`Endpoint::existence_check`](crate::Endpoint::existence_check). This is the default.
     Capability,
-    /// Who has `sudo` on the path besides.
+    /// A valid token with both the operation's capability and `sudo` on the path is required.
     Sudo,
 }
 
-/// Where an endpoint is carried out.
+/// The node on which an endpoint's handler runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Placement {
-    /// On the node that is asked, which answers for itself, sealed or not.
+    /// The node that receives the request, even if it is sealed. The request is never forwarded, because it concerns that node.
     ThisNode,
-    /// On any node: it reads, and what it writes is one transaction.
+    /// Any unsealed node, because the handler only reads storage and buffers its writes in one transaction. The core may still forward the request to the leader. This is the default.
     AnyNode,
-    /// On the leader: nobody else knows, or can.
+    /// The leader, because the handler needs state that only the leader has, or does something that only the leader may do. A follower forwards the request, except for a read-only GET or LIST whose client accepts stale data.
     Leader,
 }
 
-/// What a row says. All that follows from the table follows from this.
+/// The declaration of an endpoint: all that routing, authorization, help and documentation know about it. The builder methods of [`Endpoint`](crate::Endpoint) set its fields.
 pub struct Row {
-    /// What is done.
+    /// The operation that the endpoint serves.
     pub operation: Operation,
-    /// `{name}` is one word, as Vault's "generic name"; `{*name}` is all the rest with its slashes, or nothing, up to what follows it;
-    /// `{+name}` is the same, and not nothing.
+    /// The path pattern, relative to the mount.
+    ///
+    /// - `{name}` matches one segment that is a [generic name](is_generic_name).
+    /// - `{*name}` matches the rest of the path, which may contain slashes or be empty.
+    /// - `{+name}` matches the same, but must not be empty.
+    ///
+    /// A literal suffix may follow `{*name}` or `{+name}`. The parameter then ends before the suffix, and must not be empty.
     pub pattern: &'static str,
-    /// One sentence.
+    /// A one-sentence summary for help and OpenAPI.
     pub help: &'static str,
-    /// Who may.
+    /// The authentication and authorization that the endpoint requires.
     pub auth: AuthRequirement,
-    /// Where.
+    /// The node on which the handler runs.
     pub placement: Placement,
     #[deprecated(since = "0.3.0", note = "use `auth`")]
     #[doc(hidden)]
@@ -53,35 +62,35 @@ pub struct Row {
     #[doc(hidden)]
     #[allow(deprecated)]
     pub runs: crate::compat::Where,
-    /// Whether it changes nothing, though it may be a POST.
+    /// Whether the endpoint changes nothing. By default, true for reads and lists: see [`Endpoint::read_only`](crate::Endpoint::read_only) and [`Endpoint::issues_credentials`](crate::Endpoint::issues_credentials). It does not affect which capability is required.
     pub only_reads: bool,
-    /// See [`Endpoint::looks_up`](crate::Endpoint::looks_up).
+    /// Whether the handler only looks up a few stored values, so that it may run before its audit record is written: see [`Endpoint::lookup_only`](crate::Endpoint::lookup_only).
     pub looks_up: bool,
-    /// Whether carrying it out again, under the same id, gives what carrying it out once gives.
+    /// Whether the endpoint is idempotent: executing a request again under the same request ID has the same result as executing it once. True unless [`Endpoint::not_idempotent`](crate::Endpoint::not_idempotent) is set.
     pub may_be_repeated: bool,
-    /// Whether it may change what tokens may do: policies, and who belongs to whom.
+    /// Whether the endpoint may change the capabilities of tokens, through policies or identity memberships: see [`Endpoint::changes_capabilities`](crate::Endpoint::changes_capabilities).
     pub changes_rights: bool,
-    /// See [`Endpoint::with_side_effects`](crate::Endpoint::with_side_effects).
+    /// Whether the handler has side effects outside the request's transaction: see [`Endpoint::with_side_effects`](crate::Endpoint::with_side_effects).
     pub has_effects: bool,
-    /// See [`Endpoint::changes_mounts`](crate::Endpoint::changes_mounts).
+    /// Whether the endpoint changes the mount table: see [`Endpoint::changes_mounts`](crate::Endpoint::changes_mounts).
     pub changes_mounts: bool,
-    /// See [`Endpoint::changes_other_system`](crate::Endpoint::changes_other_system).
+    /// Whether the endpoint changes credentials in an external system or rotates a key: see [`Endpoint::changes_external_system`](crate::Endpoint::changes_external_system).
     pub changes_other_system: bool,
-    /// See [`Endpoint::existence_check`](crate::Endpoint::existence_check).
+    /// Whether a write requires `create` instead of `update` if its object does not exist: see [`Endpoint::existence_check`](crate::Endpoint::existence_check).
     pub checks_existence: bool,
-    /// Whether its body is bytes of some other kind than JSON or a form.
+    /// Whether the body is passed to the handler as raw bytes instead of being parsed as JSON or a form.
     pub takes_bytes: bool,
-    /// Whether HEAD is answered, as GET is.
+    /// Whether HEAD is accepted and handled like GET.
     pub answers_head: bool,
-    /// Older names of fields, and today's.
+    /// Alternative field names, as pairs of the old name and the current name.
     pub aliases: &'static [(&'static str, &'static str)],
-    /// See [`Endpoint::unsupported`](crate::Endpoint::unsupported).
+    /// Fields of Vault or OpenBao that are not implemented: see [`Endpoint::unsupported`](crate::Endpoint::unsupported).
     pub unsupported: Vec<UnsupportedField>,
-    /// Whether documentation has it.
+    /// Whether the endpoint appears in the mount's help and in the OpenAPI document.
     pub listed: bool,
-    /// JSON Schema of what it takes.
+    /// Generates the JSON Schema of the request's fields.
     pub ask: fn() -> Value,
-    /// JSON Schema of what it gives.
+    /// Generates the JSON Schema of the response's `data`.
     pub answer: fn() -> Value,
 }
 
@@ -89,11 +98,13 @@ impl Row {
     /// The only place that changes `auth` and `placement`, so that their deprecated copies agree with them.
     #[allow(deprecated)]
     pub(crate) fn set_auth_and_placement(&mut self, auth: AuthRequirement, placement: Placement) {
-        (self.auth, self.who) = (auth, auth.into());
-        (self.placement, self.runs) = (placement, placement.into());
+        self.auth = auth;
+        self.who = auth.into();
+        self.placement = placement;
+        self.runs = placement.into();
     }
 
-    /// Adds the fields of a request to `sent`, under their current names.
+    /// Appends a request's fields to `raw_fields` under their current names. Omits unsupported and pagination fields, which the table handles itself.
     pub(crate) fn add_fields<'a>(
         &self,
         fields: &'a RequestFields,
@@ -103,23 +114,22 @@ impl Row {
             let is_unsupported = self.unsupported.iter().any(|field| field.name == name);
             let is_paging = self.operation == Operation::List
                 && page::PAGINATION_FIELDS.contains(&name.as_str());
-            if !is_unsupported && !is_paging && !self.aliases.iter().any(|(alias, _)| alias == name)
-            {
+            let is_alias = self.aliases.iter().any(|(alias, _)| alias == name);
+            if !is_unsupported && !is_paging && !is_alias {
                 raw_fields.push(RawField::from_json(name, value));
             }
         }
-        // Last, because the first value of a field counts.
+
+        // Aliases come last: the first value of a field wins, so the current name takes precedence.
         for (alias, current_name) in self.aliases {
-            raw_fields.extend(
-                fields
-                    .get(*alias)
-                    .map(|value| RawField::from_json(current_name, value)),
-            );
+            if let Some(value) = fields.get(*alias) {
+                raw_fields.push(RawField::from_json(current_name, value));
+            }
         }
     }
 }
 
-/// Vault's "generic name": `\w[\w.-]*\w`, or one such character.
+/// Whether `text` matches Vault's "generic name" pattern: `\w[\w.-]*\w`, or a single `\w`.
 #[must_use]
 pub fn is_generic_name(text: &str) -> bool {
     let is_word = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Failure, Seconds, UnsupportedField, addresses, case::Case as _, fields::StringMap};
 
-/// Token settings of OpenBao that are not implemented: for every row that writes [`with_token_settings`](crate::with_token_settings).
+/// OpenBao's token settings that are not implemented. Declare them on every row that writes a [`with_token_settings`](crate::with_token_settings) struct.
 pub const UNSUPPORTED: &[UnsupportedField] = &[UnsupportedField::refused(
     "token_strictly_bind_ip",
     "use token_bound_cidrs to bind tokens to IP addresses",
@@ -49,7 +49,7 @@ pub struct TokenSettings {
 }
 
 impl TokenSettings {
-    /// Finds what cannot be, in Vault's words.
+    /// Validates the settings, with Vault's error messages.
     pub fn check(&self) -> Result<(), Failure> {
         if !matches!(
             self.r#type.as_str(),
@@ -60,16 +60,19 @@ impl TokenSettings {
                 self.r#type
             )));
         }
-        let is_batch = matches!(self.r#type.as_str(), "batch" | "default-batch");
-        let limits = [
-            (self.period.0, "periodic tokens"),
-            (self.num_uses, "tokens with limited use count"),
-        ];
-        if let Some((_, description)) = limits.iter().find(|(limit, _)| is_batch && *limit > 0) {
-            return Err(Failure::BadRequest(format!(
-                "'token_type' cannot be a batch type for {description}"
-            )));
+
+        if matches!(self.r#type.as_str(), "batch" | "default-batch") {
+            let limits = [
+                (self.period.0, "periodic tokens"),
+                (self.num_uses, "tokens with limited use count"),
+            ];
+            if let Some((_, description)) = limits.iter().find(|(limit, _)| *limit > 0) {
+                return Err(Failure::BadRequest(format!(
+                    "'token_type' cannot be a batch type for {description}"
+                )));
+            }
         }
+
         if self.max_ttl.0 > 0 && self.ttl.0 > self.max_ttl.0 {
             return Err(Failure::bad_request(
                 "'token_ttl' cannot be greater than 'token_max_ttl'",
@@ -79,14 +82,18 @@ impl TokenSettings {
     }
 }
 
-/// Declares the settings of a role or user of an auth method: its own fields, and those about tokens which all methods have. The
-/// struct gets the methods `settle_at`, to be called before it is stored, and `token_settings`.
+/// Declares the struct for a role or user of an auth method: its own fields, plus the token fields that all auth methods share. The struct gets the methods `settle_at`, which must be called before it is stored, and `token_settings`.
 #[macro_export]
 macro_rules! with_token_settings {
-    ($(#[$about:meta])* $visible:vis struct $name:ident { $($(#[$field_about:meta])* $field_visible:vis $field:ident: $kind:ty,)* }) => {
-        $(#[$about])*
-        $visible struct $name {
-            $($(#[$field_about])* $field_visible $field: $kind,)*
+    (
+        $(#[$attribute:meta])*
+        $visibility:vis struct $name:ident {
+            $($(#[$field_attribute:meta])* $field_visibility:vis $field:ident: $field_type:ty,)*
+        }
+    ) => {
+        $(#[$attribute])*
+        $visibility struct $name {
+            $($(#[$field_attribute])* $field_visibility $field: $field_type,)*
             /// The `custom_metadata` of an entity alias that a login creates. Existing aliases are not changed.
             #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
             pub alias_metadata: $crate::fields::StringMap,
@@ -112,8 +119,8 @@ macro_rules! with_token_settings {
         }
 
         impl $name {
-            /// Finds what cannot be about tokens, in Vault's words, and says what was left open.
-            $visible fn settle(&mut self) -> Result<(), $crate::Failure> {
+            /// Fills in the default token type, normalizes the bound CIDRs, and validates the token settings with Vault's error messages.
+            $visibility fn settle(&mut self) -> Result<(), $crate::Failure> {
                 if self.token_type.is_empty() {
                     "default".clone_into(&mut self.token_type);
                 }
@@ -121,15 +128,15 @@ macro_rules! with_token_settings {
                 self.token_settings().check()
             }
 
-            /// As `settle`, and rejects settings that a cluster at this feature level must not store.
-            $visible fn settle_at(&mut self, feature_level: u32) -> Result<(), $crate::Failure> {
+            /// Like `settle`, and also rejects settings that a cluster at `feature_level` must not store.
+            $visibility fn settle_at(&mut self, feature_level: u32) -> Result<(), $crate::Failure> {
                 let is_set = !self.alias_metadata.is_empty();
                 $crate::Feature::RoleConstraints.require_for("alias_metadata", is_set, feature_level)?;
                 self.settle()
             }
 
-            /// How tokens shall be.
-            $visible fn token_settings(&self) -> $crate::TokenSettings {
+            /// Returns the settings for the tokens that a login issues.
+            $visibility fn token_settings(&self) -> $crate::TokenSettings {
                 $crate::TokenSettings {
                     policies: self.token_policies.clone(),
                     ttl: self.token_ttl,

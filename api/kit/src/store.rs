@@ -1,8 +1,8 @@
-//! A mount's own data, as one request sees and changes them.
+//! A request's transactional access to the storage of its mount.
 //!
 //! Invariants
-//! - Nothing here can name what lies outside the mount.
-//! - A request's writes take effect together, and only if everything that it has read is as it was.
+//! - No path can refer to data outside the mount.
+//! - A request's writes are committed atomically, and only if nothing in its read set has changed.
 
 mod pages;
 
@@ -26,32 +26,32 @@ use super::{
 #[allow(deprecated)]
 pub use crate::compat::store::*;
 
-/// See [`StoredRecord::VERSIONED`].
+/// The folder that holds the version of each versioned folder: see [`StoredRecord::VERSIONED`].
 const FOLDER_VERSIONS: &str = "folder-version";
 
-/// A value and which write it is from.
+/// A stored value and its version.
 #[derive(Debug)]
 pub struct StoredValue {
-    /// As it was written.
+    /// The plaintext.
     pub value: ZeroizingVec,
-    /// Log index of the write.
+    /// The value's `mod_index`: the log index of its last write.
     pub written_at: u64,
 }
 
 /// A parsed value that requests share.
 pub type ParsedValue = Arc<dyn Any + Send + Sync>;
-/// Parses what is stored, and says how many bytes of memory that takes; an error is the kind of entry that is malformed.
+/// Parses a stored value, and returns it with its size in memory in bytes. The error names the kind of entry that is malformed.
 pub type ParseFn = fn(&[u8]) -> Result<(ParsedValue, usize), &'static str>;
 
-/// The mount's data as they are. Paths are relative to the mount.
+/// The committed data of a mount, on which a [`Transaction`] is built. Paths are relative to the mount.
 #[async_trait]
 pub trait StorageView: Send + Sync {
-    /// The value at `path`. `wrapped` must be what it was written with.
+    /// Reads the value at `path`. `seal_wrap` must be the same as when it was written.
     async fn get(&self, path: &str, seal_wrap: bool) -> Result<Option<StoredValue>, Failure>;
 
-    /// What `parse` makes of the value at `path`, which is not wrapped, and the log index of its write. It may have been parsed for
-    /// an earlier request, so a path has one `parse` only. `is_fixed`: no client has chosen the path, so it is worth remembering if
-    /// nothing is there.
+    /// Returns the parsed value at `path`, which must not be seal-wrapped, and its `mod_index`.
+    ///
+    /// The result may be cached from an earlier request, so a path must always be read with the same `parse`. `is_fixed_path` means that no client has chosen the path, so the absence of a value is worth caching too.
     async fn parsed(
         &self,
         path: &str,
@@ -66,10 +66,10 @@ pub trait StorageView: Send + Sync {
         Ok(Some((parsed, stored.written_at)))
     }
 
-    /// Names directly under `folder` (`""`: the top), sorted; a folder's ends with a slash.
+    /// Lists the names directly under `folder` (`""` is the mount's root), sorted. A subfolder's name ends with a slash.
     async fn list(&self, folder: &str) -> Result<Vec<String>, Failure>;
 
-    /// As [`StorageView::list`], for a request that has read the folder's version and is conditional on it.
+    /// Like [`StorageView::list`], for a request that has the folder's version in its read set.
     async fn list_versioned(&self, folder: &str) -> Result<Vec<String>, Failure> {
         self.list(folder).await
     }
@@ -79,8 +79,7 @@ pub trait StorageView: Send + Sync {
         Ok(page.select(self.list(folder).await?))
     }
 
-    /// A page of the sorted labels of the records in `folder`, which are not wrapped. Labels may have been read for an earlier request,
-    /// so a folder has one `label` only.
+    /// A page of the sorted labels of the records in `folder`, which must not be seal-wrapped. Labels may be cached from an earlier request, so a folder must always be read with the same `label`.
     async fn labels_page(
         &self,
         folder: &str,
@@ -96,12 +95,12 @@ pub trait StorageView: Send + Sync {
         Ok(page.select_unsorted(labels))
     }
 
-    /// As [`StorageView::get`], for a value that the request is not conditional on.
+    /// An untracked read: like [`StorageView::get`], for a value that is not a precondition of the request's commit.
     async fn glance(&self, path: &str, seal_wrap: bool) -> Result<Option<StoredValue>, Failure> {
         self.get(path, seal_wrap).await
     }
 
-    /// The log index of the last write at `path`, which need not be decrypted for that.
+    /// Returns the `mod_index` of the value at `path`. An implementation need not decrypt the value.
     async fn written_at(&self, path: &str, seal_wrap: bool) -> Result<Option<u64>, Failure> {
         Ok(self
             .get(path, seal_wrap)
@@ -109,7 +108,7 @@ pub trait StorageView: Send + Sync {
             .map(|stored| stored.written_at))
     }
 
-    /// How operators want passwords of this name to be: see [`password`].
+    /// Returns the text of the named password policy: see [`password`].
     async fn password_policy(&self, name: &str) -> Result<Option<String>, Failure> {
         let _ = name;
         Ok(None)
@@ -125,13 +124,12 @@ pub trait StorageView: Send + Sync {
         true
     }
 
-    /// Whether the data is an import that is not activated. No key may be rotated then: the source lacks the new version, and a discard
-    /// destroys it.
+    /// Whether the data belongs to an import that has not been activated. No key may be rotated then: the source lacks the new version, and discarding the import destroys it.
     fn is_import_rehearsal(&self) -> bool {
         false
     }
 
-    /// Commits what a request wants written before it ends, and that it is about to make something that it will give out with a lease.
+    /// Commits `read_write_set` before the request completes, together with a pending `lease` if one is given: see [`Transaction::commit_now`] and [`Transaction::commit_pending_lease`].
     async fn commit(
         &self,
         read_write_set: ReadWriteSet,
@@ -143,65 +141,64 @@ pub trait StorageView: Send + Sync {
         ))
     }
 
-    /// See [`Transaction::withdraw`].
+    /// Deletes the request's pending lease without revoking it: see [`Transaction::discard_pending_lease`].
     async fn withdraw(&self) -> Result<(), Failure> {
         Ok(())
     }
 }
 
-/// A change that a handler wants.
+/// A buffered write or deletion.
 #[derive(Debug)]
 pub struct StorageWrite {
-    /// Where.
+    /// The path, relative to the mount.
     pub path: String,
-    /// `None` removes.
+    /// The new value, or `None` to delete it.
     pub value: Option<ZeroizingVec>,
-    /// Whether the HSM wraps it, in a mount for which that was asked.
+    /// Whether the value is seal-wrapped, if the mount has seal wrap enabled.
     pub wrapped: bool,
 }
 
-/// What a request has read, and wants to change.
+/// The reads and the buffered writes of a transaction.
 #[derive(Debug, Default)]
 pub struct ReadWriteSet {
-    /// Paths, and the log index of their last write; `None`: nothing was there.
+    /// The preconditions of the commit: each path that was read with its `mod_index`, or `None` if it had no value.
     pub reads: Vec<(String, Option<u64>)>,
-    /// In order.
+    /// The writes, in the order in which they were made.
     pub writes: Vec<StorageWrite>,
 }
 
-/// A request's view of the mount's data.
+/// A request's transaction on the mount's storage. It records reads and buffers writes.
 pub struct Transaction<'a> {
     storage: &'a dyn StorageView,
     read_write_set: Mutex<ReadWriteSet>,
 }
 
-/// A type of value that is stored as JSON, and the folder that holds all of them: nothing else is ever written there.
+/// A record type that is stored as JSON in a folder of its own. Nothing else may be written to that folder.
 pub trait StoredRecord: Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// No slash at the end.
+    /// The folder's path, without a trailing slash.
     const FOLDER: &'static str;
-    /// Whether the HSM wraps it, in a mount for which that was asked.
+    /// Whether the records are seal-wrapped, if the mount has seal wrap enabled.
     const WRAPPED: bool = false;
-    /// Whether the folder has a version that every change rewrites, so that a listing is a condition of the request. For small folders
-    /// whose content decides who gets in. A write that lists any other folder is executed on the leader.
+    /// Whether the folder has a version that every change rewrites, so that a listing can be a precondition of the commit. Use it for small folders whose content decides who may log in. A write request that lists any other folder is executed on the leader.
     const VERSIONED: bool = false;
 }
 
-/// What a [`Transaction`] can store: whatever is [`StoredRecord`], and the rare type that is written so often that it has an encoding of its own.
+/// A type that a [`Transaction`] can store: every [`StoredRecord`], and the few types that are written so often that they have their own encoding.
 pub trait Storable: Sized + Send + Sync + 'static {
-    /// As [`StoredRecord::FOLDER`].
+    /// See [`StoredRecord::FOLDER`].
     const FOLDER: &'static str;
-    /// As [`StoredRecord::WRAPPED`].
+    /// See [`StoredRecord::WRAPPED`].
     const WRAPPED: bool;
-    /// As [`StoredRecord::VERSIONED`].
+    /// See [`StoredRecord::VERSIONED`].
     const VERSIONED: bool = false;
 
-    /// What is stored of it.
+    /// Encodes the value for storage.
     fn encode(&self) -> Result<ZeroizingVec, Failure>;
 
-    /// `None`: `stored` is malformed, or has a field that this version does not know.
+    /// Decodes a stored value. Returns `None` if it is malformed, or has a field that this version does not know.
     fn decode(stored: &[u8]) -> Option<Self>;
 
-    /// Bytes of memory that it takes, roughly, having been decoded from `stored_len` bytes.
+    /// Estimates the bytes of memory that the value occupies, given that it was decoded from `stored_len` bytes.
     fn memory(&self, stored_len: usize) -> usize;
 }
 
@@ -225,7 +222,7 @@ impl<T: StoredRecord> Storable for T {
 
 /// A record that is listed by one of its fields, and stored under another name.
 pub trait Labeled: Storable {
-    /// That field. It must not be a secret: it stays in memory while clients page through the list.
+    /// Returns the field by which the record is listed. It must not be a secret, because it stays in memory while clients page through the list.
     fn label(self) -> String;
 }
 
@@ -253,7 +250,7 @@ impl RecordFolder {
         [self.name, "/", name].concat()
     }
 
-    /// The row whose log index is the version of the folder.
+    /// The path of the entry whose `mod_index` is the folder's version.
     fn version_path(self) -> String {
         [FOLDER_VERSIONS, "/", self.name].concat()
     }
@@ -266,7 +263,7 @@ fn malformed(kind: &str) -> Failure {
 }
 
 impl<'a> Transaction<'a> {
-    /// For one request.
+    /// Starts an empty transaction.
     #[must_use]
     pub fn new(storage: &'a dyn StorageView) -> Self {
         Self {
@@ -281,7 +278,7 @@ impl<'a> Transaction<'a> {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What came together.
+    /// Ends the transaction, and returns its reads and writes for the caller to commit.
     #[must_use]
     pub fn finish(self) -> ReadWriteSet {
         self.read_write_set
@@ -289,24 +286,23 @@ impl<'a> Transaction<'a> {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Commits what came together, if nothing that was read has changed. To be called by who is about to change something elsewhere,
-    /// with a note of it among what is written: so a crash leaves a trace for who comes after. What follows is a transaction of its own,
-    /// which finds that note when it is decided again. Only endpoints that run on the leader can.
+    /// Commits the writes so far, provided that nothing that was read has changed. Only endpoints that run on the leader can call it.
+    ///
+    /// Call it before changing an external system, with a record of that intent among the writes, so that a crash leaves a trace for recovery. The rest of the request is a new transaction, and the handler finds the intent record if it is retried.
     pub async fn commit_now(&self) -> Result<(), Failure> {
         let read_write_set = std::mem::take(&mut *self.read_write_set());
         self.storage.commit(read_write_set, None).await
     }
 
-    /// The same for who is about to make something elsewhere that the answer gives out with this `lease`. If no such answer is committed
-    /// within [`PENDING_LEASE_TIMEOUT`](super::lease::PENDING_LEASE_TIMEOUT), for whatever reason, it is revoked; so it must be made within
-    /// [`EXTERNAL_CALL_TIMEOUT`](super::lease::EXTERNAL_CALL_TIMEOUT), and revoking what was never made must succeed. Once for a request.
+    /// Like [`Transaction::commit_now`], and also commits `lease` as pending. Call it at most once per request, before creating the credential in an external system.
+    ///
+    /// Unless a response with this lease is committed within [`PENDING_LEASE_TIMEOUT`](super::lease::PENDING_LEASE_TIMEOUT), the lease is revoked. The credential must therefore be created within [`EXTERNAL_CALL_TIMEOUT`](super::lease::EXTERNAL_CALL_TIMEOUT), and revoking a credential that was never created must succeed.
     pub async fn commit_pending_lease(&self, lease: &Lease) -> Result<(), Failure> {
         let read_write_set = std::mem::take(&mut *self.read_write_set());
         self.storage.commit(read_write_set, Some(lease)).await
     }
 
-    /// Deletes the [announced](Transaction::commit_pending_lease) lease without revoking it. For a request that knows that it has created nothing:
-    /// the revocation could hit something else of the same name.
+    /// Deletes the [pending lease](Transaction::commit_pending_lease) without revoking it. Call it when the request knows that it has created nothing, because the revocation could hit another object of the same name.
     pub async fn discard_pending_lease(&self) -> Result<(), Failure> {
         self.storage.withdraw().await
     }
@@ -329,7 +325,7 @@ impl<'a> Transaction<'a> {
         self.storage.is_import_rehearsal()
     }
 
-    /// A new password: by the policy of this name, or (`""`) Vault's usual 20 letters, digits and dashes.
+    /// Generates a password from the named policy. If `policy` is empty, it uses Vault's default of 20 letters, digits and dashes.
     pub async fn generate_password(&self, policy: &str) -> Result<Secret, Failure> {
         if policy.is_empty() {
             return password::generate(password::DEFAULT_POLICY);
@@ -339,7 +335,7 @@ impl<'a> Transaction<'a> {
         password::generate_on_cpu_pool(&text).await
     }
 
-    /// What the request has written at `path`, `Some(None)` if it has removed it.
+    /// Returns this transaction's last write to `path`, which is `Some(None)` for a deletion.
     fn pending_write(&self, path: &str) -> Option<Option<ZeroizingVec>> {
         let read_write_set = self.read_write_set();
         let last = read_write_set
@@ -350,7 +346,7 @@ impl<'a> Transaction<'a> {
         last.map(|write| write.value.clone())
     }
 
-    /// The bytes at `path`.
+    /// Reads the value at `path` and adds it to the read set. The transaction's own writes are visible.
     pub async fn read(&self, path: &str, seal_wrap: bool) -> Result<Option<ZeroizingVec>, Failure> {
         if let Some(pending) = self.pending_write(path) {
             return Ok(pending);
@@ -363,7 +359,7 @@ impl<'a> Transaction<'a> {
         Ok(stored.map(|stored| stored.value))
     }
 
-    /// The bytes at `path` as they are stored now, without the request resting on them: for going through many.
+    /// Reads the committed value at `path` without adding it to the read set. Use it to scan many values.
     pub async fn read_untracked(
         &self,
         path: &str,
@@ -373,7 +369,7 @@ impl<'a> Transaction<'a> {
         Ok(stored.map(|stored| stored.value))
     }
 
-    /// Whether there is a value at `path`.
+    /// Whether there is a value at `path`. Adds the path to the read set, like [`Transaction::read`].
     pub async fn exists(&self, path: &str, seal_wrap: bool) -> Result<bool, Failure> {
         if let Some(pending) = self.pending_write(path) {
             return Ok(pending.is_some());
@@ -385,7 +381,7 @@ impl<'a> Transaction<'a> {
         Ok(mod_index.is_some())
     }
 
-    /// Writes at `path`; `None` removes.
+    /// Buffers a write to `path`. A `value` of `None` deletes it.
     pub fn write(&self, path: String, value: Option<ZeroizingVec>, seal_wrap: bool) {
         self.read_write_set().writes.push(StorageWrite {
             path,
@@ -394,7 +390,7 @@ impl<'a> Transaction<'a> {
         });
     }
 
-    /// Names directly under `folder` (`""`: the top), sorted; a folder's ends with a slash. What this request has written does not show.
+    /// Lists the names directly under `folder` (`""` is the mount's root), sorted. A subfolder's name ends with a slash. The transaction's own writes are not visible.
     pub async fn list(&self, folder: &str) -> Result<Vec<String>, Failure> {
         self.storage.list(folder.trim_matches('/')).await
     }
@@ -404,7 +400,7 @@ impl<'a> Transaction<'a> {
         self.storage.list_page(folder.trim_matches('/'), page).await
     }
 
-    /// The `T` of this name, or (`""`) the only one.
+    /// Reads the named record. An empty `name` refers to the singleton of the type.
     pub async fn get<T: Storable>(&self, name: &str) -> Result<Option<T>, Failure> {
         match self
             .read_in_folder(RecordFolder::for_type::<T>(), name)
@@ -428,8 +424,7 @@ impl<'a> Transaction<'a> {
             .await
     }
 
-    /// As [`Transaction::get`], for what is read far more often than written and holds no secret: it stays in memory, parsed, until it is
-    /// written again.
+    /// Like [`Transaction::get`], for a record that is read far more often than written and holds no secret. The parsed record is cached until it is written again.
     pub async fn get_cached<T: Storable>(&self, name: &str) -> Result<Option<Arc<T>>, Failure> {
         const { assert!(!T::WRAPPED, "a secret must not stay in memory") };
         let path = RecordFolder::for_type::<T>().record_path(name);
@@ -438,38 +433,42 @@ impl<'a> Transaction<'a> {
             let memory_bytes = value.memory(stored.len());
             Ok((Arc::new(value), memory_bytes))
         };
+
+        // The outer `Option` is whether the record exists, and the inner one whether it is valid.
         let record = match self.pending_write(&path) {
             Some(pending) => pending.map(|stored| parse(&stored).ok().map(|(parsed, _)| parsed)),
             None => {
-                let record = self.storage.parsed(&path, parse, name.is_empty()).await?;
-                let (record, mod_index) = record.unzip();
+                let cached = self.storage.parsed(&path, parse, name.is_empty()).await?;
+                let (parsed, mod_index) = cached.unzip();
                 self.read_write_set().reads.push((path, mod_index));
-                record.map(Some)
+                parsed.map(Some)
             }
         };
-        let downcast = |record: Option<ParsedValue>| record?.downcast().ok();
-        let record = record.map(|record| downcast(record).ok_or_else(|| malformed(T::FOLDER)));
-        record.transpose()
+
+        let downcast = |parsed: Option<ParsedValue>| parsed?.downcast().ok();
+        record
+            .map(|parsed| downcast(parsed).ok_or_else(|| malformed(T::FOLDER)))
+            .transpose()
     }
 
-    /// Whether there is a `T` of this name.
+    /// Whether the named record exists.
     pub async fn contains<T: Storable>(&self, name: &str) -> Result<bool, Failure> {
         self.exists(&RecordFolder::for_type::<T>().record_path(name), T::WRAPPED)
             .await
     }
 
-    /// As [`Transaction::get`]; 404 if there is none.
+    /// Like [`Transaction::get`], but returns 404 if the record does not exist.
     pub async fn get_or_not_found<T: Storable>(&self, name: &str) -> Result<T, Failure> {
         self.get(name).await?.ok_or(Failure::NotFound)
     }
 
-    /// Stores a `T`.
+    /// Buffers a write of the named record.
     pub fn put<T: Storable>(&self, name: &str, value: &T) -> Result<(), Failure> {
         self.write_in_folder(RecordFolder::for_type::<T>(), name, Some(value.encode()?));
         Ok(())
     }
 
-    /// Removes a `T`, if there is one.
+    /// Buffers the deletion of the named record, which need not exist.
     pub fn remove<T: Storable>(&self, name: &str) {
         self.write_in_folder(RecordFolder::for_type::<T>(), name, None);
     }
@@ -481,7 +480,7 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    /// Names of `T`s in a folder below their own, or (`""`) in that.
+    /// Lists the names in `folder`, which is relative to the type's own folder and may be empty.
     pub async fn names<T: Storable>(&self, folder: &str) -> Result<Vec<String>, Failure> {
         self.names_in_folder(RecordFolder::for_type::<T>(), folder, None)
             .await
@@ -510,7 +509,7 @@ impl<'a> Transaction<'a> {
         if !folder.is_versioned {
             return self.list(&path).await;
         }
-        // First the version: a change between the two then fails the command.
+        // Read the version first, so that a change between the two reads fails the commit.
         self.exists(&folder.version_path(), false).await?;
         self.storage.list_versioned(&path).await
     }
@@ -524,7 +523,7 @@ impl<'a> Transaction<'a> {
 }
 
 impl StorageWrite {
-    /// A removal of what may be there.
+    /// Creates a deletion of `path`, which need not exist.
     #[must_use]
     pub fn removal(path: String) -> Self {
         Self {
@@ -535,7 +534,7 @@ impl StorageWrite {
     }
 }
 
-/// An empty value: its name is what it says.
+/// An empty value, for entries whose path carries all the information.
 #[must_use]
 pub fn empty_value() -> ZeroizingVec {
     Zeroizing::new(Vec::new())

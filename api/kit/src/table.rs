@@ -1,4 +1,6 @@
-//! A table of endpoints. A row is one operation on one path, and everything that must know about an endpoint reads its row.
+//! An engine's table of endpoints: declaring them, routing requests to them, and the capability check in front of every handler.
+//!
+//! A row is one operation on one path. Routing, authorization, help and documentation all read the row.
 
 mod call;
 
@@ -28,7 +30,11 @@ use super::{
 #[allow(deprecated)]
 pub use crate::compat::table::*;
 
-/// A row and what carries it out.
+/// One operation on one path: its [`Row`] and its handler. Create it with [`read`], [`list`], [`write()`], [`patch`] or [`delete`].
+///
+/// By default, an endpoint requires a token with the operation's capability ([`AuthRequirement::Capability`]), runs on any node ([`Placement::AnyNode`]), is idempotent, and has no effects outside its transaction. Reads and lists count as read-only.
+///
+/// The order of some builder methods matters: [`Endpoint::runs_on`] and [`Endpoint::changes_mounts`] depend on whether the endpoint is read-only at that point, and [`Endpoint::atomic`] must follow `runs_on`.
 pub struct Endpoint<E = ()> {
     row: Row,
     handler: ErasedHandler<E, Response>,
@@ -39,28 +45,34 @@ pub struct Endpoint<E = ()> {
 }
 
 macro_rules! operations {
-    ($($(#[$about:meta])* $name:ident $operation:ident $shape:ident)*) => {$(
-        $(#[$about])*
+    ($($(#[$attribute:meta])* $name:ident $operation:ident $request_schema:ident)*) => {$(
+        $(#[$attribute])*
         pub fn $name<E: Sync + 'static, A: Params, R: IntoResponse>(
             pattern: &'static str,
             handler: impl for<'a> Handler<'a, E, A, R>,
             help: &'static str,
         ) -> Endpoint<E> {
-            let call = erase_endpoint_handler(start(handler));
-            Endpoint::new(Operation::$operation, pattern, help, call, $shape::<A::Fields>, json_schema_for::<R::Body>)
+            Endpoint::new(
+                Operation::$operation,
+                pattern,
+                help,
+                erase_endpoint_handler(start(handler)),
+                $request_schema::<A::Fields>,
+                json_schema_for::<R::Body>,
+            )
         }
     )*};
 }
 operations! {
-    /// GET.
+    /// Declares a GET endpoint.
     read Read json_schema_for
-    /// LIST. It takes `limit` and `after` besides the handler's fields: see [`page`](crate::page).
+    /// Declares a LIST endpoint. It accepts `limit` and `after` in addition to the handler's fields: see [`page`](crate::page).
     list List paginated_schema
-    /// PUT or POST.
+    /// Declares a PUT and POST endpoint.
     write Write json_schema_for
-    /// PATCH.
+    /// Declares a PATCH endpoint.
     patch Patch json_schema_for
-    /// DELETE.
+    /// Declares a DELETE endpoint.
     delete Delete json_schema_for
 }
 
@@ -74,7 +86,8 @@ impl<E: Sync + 'static> Endpoint<E> {
         request_schema: fn() -> Value,
         response_schema: fn() -> Value,
     ) -> Self {
-        let (auth, placement) = (AuthRequirement::Capability, Placement::AnyNode);
+        let auth = AuthRequirement::Capability;
+        let placement = Placement::AnyNode;
         #[allow(deprecated, reason = "`who` and `runs`")]
         let row = Row {
             operation,
@@ -110,26 +123,26 @@ impl<E: Sync + 'static> Endpoint<E> {
         }
     }
 
-    /// Instead of whoever has the capability.
+    /// Replaces the default requirement, [`AuthRequirement::Capability`].
     #[must_use]
     pub fn auth(mut self, auth: AuthRequirement) -> Self {
         self.row.set_auth_and_placement(auth, self.row.placement);
         self
     }
 
-    /// Without a token.
+    /// Requires no token, and ignores one that is sent: [`AuthRequirement::None`].
     #[must_use]
     pub fn unauthenticated(self) -> Self {
         self.auth(AuthRequirement::None)
     }
 
-    /// With or without a token, which the handler decides.
+    /// Requires no token, and leaves authorization to the handler: [`AuthRequirement::Optional`].
     #[must_use]
     pub fn optional_token(self) -> Self {
         self.auth(AuthRequirement::Optional)
     }
 
-    /// Takes `sudo` besides.
+    /// Requires `sudo` in addition to the operation's capability: [`AuthRequirement::Sudo`].
     #[must_use]
     pub fn sudo(self) -> Self {
         self.auth(AuthRequirement::Sudo)
@@ -137,11 +150,9 @@ impl<E: Sync + 'static> Endpoint<E> {
 
     /// Declares that Vault lacks this endpoint, and which of Vault's `operations` have its effect: see [`equivalent`](crate::equivalent).
     ///
-    /// `shared` is the start of the pattern that a rule for Vault's paths can have too: `issue` for `issuers`, because of `issue/{role}`.
-    /// A rule names the endpoint if it spells out the next character.
+    /// `shared_prefix` is the prefix of the pattern that a policy rule for Vault's paths can also start with: `issue` for `issuers`, because of `issue/{role}`. A rule names the endpoint if it spells out the next character.
     ///
-    /// In the path of an operation, `{name}` is a path parameter, or as the last segment a field. A final `+` is every entry of the
-    /// folder. `?name` at the end is a flag that the request to Vault would set.
+    /// In the path of an operation, `{name}` is a path parameter or, as the last segment, a request field. A final `+` stands for every entry of the folder. A final `?name` is a flag that the request to Vault would set.
     #[must_use]
     pub fn vault_equivalents(
         mut self,
@@ -156,8 +167,7 @@ impl<E: Sync + 'static> Endpoint<E> {
         self
     }
 
-    /// Instead of anywhere. A write on the leader counts as one [with effects](Endpoint::with_side_effects), unless it is declared
-    /// [atomic](Endpoint::atomic).
+    /// Replaces the default placement, [`Placement::AnyNode`]. An endpoint on the leader that is not read-only is assumed to have [side effects](Endpoint::with_side_effects), unless it is then declared [atomic](Endpoint::atomic).
     #[must_use]
     pub fn runs_on(mut self, placement: Placement) -> Self {
         self.row.set_auth_and_placement(self.row.auth, placement);
@@ -165,72 +175,69 @@ impl<E: Sync + 'static> Endpoint<E> {
         self
     }
 
-    /// Has effects outside the request's transaction: it commits by itself, changes the node, or calls another system. A token's use is
-    /// committed before it runs.
+    /// Declares effects outside the request's transaction: the handler commits by itself, changes the node, or calls an external system. The use of a token with a use limit is therefore committed before the handler runs.
     #[must_use]
     pub fn with_side_effects(mut self) -> Self {
         self.row.has_effects = true;
         self
     }
 
-    /// Has no effect but the request's transaction, although it runs on the leader.
+    /// Declares that the handler has no effect outside the request's transaction, although it runs on the leader. Call it after [`Endpoint::runs_on`].
     #[must_use]
     pub fn atomic(mut self) -> Self {
         self.row.has_effects = false;
         self
     }
 
-    /// If it is a write: its transaction changes the mount table or the settings that are stored with it, so it queues on the leader
-    /// with all other such changes.
+    /// Declares that the transaction changes the mount table or the settings that are stored with it, so the leader serializes it with all other such changes. Has no effect on a read-only endpoint.
     #[must_use]
     pub fn changes_mounts(mut self) -> Self {
         self.row.changes_mounts = !self.row.only_reads;
         self
     }
 
-    /// Creates or rotates credentials in another system, so it is refused while an import is not activated.
+    /// Declares that the handler creates or rotates credentials in an external system. The endpoint is rejected while an import is not activated.
     #[must_use]
     pub fn changes_external_system(mut self) -> Self {
         self.row.changes_other_system = true;
         self
     }
 
-    /// Adds a version to a key, so it is refused like an endpoint that [changes another system](Endpoint::changes_other_system).
+    /// Declares that the handler adds a version to a key. The endpoint is treated like one that [changes an external system](Endpoint::changes_external_system).
     #[must_use]
     pub fn rotates_key(self) -> Self {
         self.changes_external_system()
     }
 
-    /// Changes nothing, though it is a POST: it asks for something that belongs in no URL.
+    /// Declares that a write operation changes nothing, and is a POST only because its parameters do not belong in a URL. It still requires the capability of a write.
     #[must_use]
     pub fn read_only(mut self) -> Self {
         self.row.only_reads = true;
         self
     }
 
-    /// Only looks up a few values that the mount has stored: it lists nothing, writes nothing, and calls nobody. So it may be carried out
-    /// as soon as its audit record is queued; its answer waits until that is written.
+    /// Declares that the handler only looks up a few values in the mount's storage: it does not list, write, or call another system. It may therefore run as soon as its audit record is queued. The response is held back until that record is written.
     #[must_use]
     pub fn lookup_only(mut self) -> Self {
         self.row.looks_up = true;
         self
     }
 
-    /// Makes something though it is a GET, and elsewhere too: on the leader.
+    /// Declares that a read operation creates a credential, also in an external system. The endpoint is not read-only, runs on the leader, and has [side effects](Endpoint::with_side_effects). It still requires only the `read` capability.
     #[must_use]
     pub fn issues_credentials(mut self) -> Self {
         self.row.only_reads = false;
         self.runs_on(Placement::Leader)
     }
 
-    /// Not to be carried out again when its outcome is unknown.
+    /// Declares that a request must not be executed again if its outcome is unknown.
     #[must_use]
     pub fn not_idempotent(mut self) -> Self {
         self.row.may_be_repeated = false;
         self
     }
 
-    /// May change what tokens may do: what is known of their rights is asked for anew afterwards, on all nodes.
+    /// Declares that the handler may change the capabilities of tokens. Its commit invalidates the cached capabilities on all nodes.
     #[must_use]
     pub fn changes_capabilities(mut self) -> Self {
         self.row.changes_rights = true;
@@ -244,56 +251,56 @@ impl<E: Sync + 'static> Endpoint<E> {
         self
     }
 
-    /// Stores PEM as it was sent. At feature level 1, a form that version 0.1.0 cannot read is a 400.
+    /// Declares that the handler stores PEM verbatim. At feature level 1, PEM that version 0.1.0 cannot read is rejected with a 400.
     #[must_use]
     pub fn stores_pem(mut self) -> Self {
         self.stores_pem = true;
         self
     }
 
-    /// Its body is no JSON: the handler finds it in [`Request::body`].
+    /// Passes the body to the handler unparsed, in [`Request::body`].
     #[must_use]
     pub fn accepts_raw_body(mut self) -> Self {
         self.row.takes_bytes = true;
         self
     }
 
-    /// Answers HEAD too.
+    /// Also accepts HEAD, which is handled like GET.
     #[must_use]
     pub fn accepts_head(mut self) -> Self {
         self.row.answers_head = true;
         self
     }
 
-    /// Older names of fields, and today's.
+    /// Accepts old field names. Each pair is an old name and the current name, which takes precedence if both are sent.
     #[must_use]
     pub fn field_aliases(mut self, aliases: &'static [(&'static str, &'static str)]) -> Self {
         self.row.aliases = aliases;
         self
     }
 
-    /// Adds fields that Vault or OpenBao has here and the handler does not. They are checked before the handler runs.
+    /// Declares fields that Vault or OpenBao has on this endpoint and the handler does not implement. They are checked before the handler runs.
     #[must_use]
     pub fn unsupported(mut self, fields: &[UnsupportedField]) -> Self {
         self.row.unsupported.extend_from_slice(fields);
         self
     }
 
-    /// Leaves it out of the documentation: it only tells who has lost the way.
+    /// Omits the endpoint from the documentation. Use it for an endpoint that only reports a wrong or unsupported path.
     #[must_use]
     pub fn undocumented(mut self) -> Self {
         self.row.listed = false;
         self
     }
 
-    /// What is under `data` in the answer, where the handler's type does not say it.
+    /// Documents `T` as the response's `data`, for a handler whose return type does not describe it.
     #[must_use]
     pub fn response_schema<T: JsonSchema>(mut self) -> Self {
         self.row.answer = json_schema_for::<T>;
         self
     }
 
-    /// Makes what is not there: then `create` is needed, else `update`. Without this always `update`.
+    /// Makes a write require `create` if `exists` returns false, and `update` if it returns true. Without an existence check, a write always requires `update`.
     #[must_use]
     pub fn existence_check<A: Params>(
         mut self,
@@ -305,17 +312,17 @@ impl<E: Sync + 'static> Endpoint<E> {
     }
 }
 
-/// An engine's table.
+/// The endpoint table of an engine or auth method, with its callbacks for leases, tokens and periodic work.
 pub struct Endpoints<E = ()> {
     /// The engine's type.
     pub name: &'static str,
-    /// One sentence.
+    /// A one-sentence description of the engine, for help.
     pub about: &'static str,
     endpoints: Vec<Endpoint<E>>,
     router: matchit::Router<EndpointRoute>,
-    /// Where `{*name}` is followed by something: looked at first.
+    /// Patterns in which a suffix follows the catch-all parameter. They are tried before `router`.
     suffix_routes: Vec<SuffixRoute>,
-    /// For the path `""`.
+    /// The route for the empty path.
     root_route: Option<EndpointRoute>,
     renew_token: Option<ErasedHandler<E, TokenRenewalDecision>>,
     resolve_role: Option<ErasedHandler<E, String>>,
@@ -324,28 +331,30 @@ pub struct Endpoints<E = ()> {
     periodic: Option<(Duration, ErasedHandler<E, ()>)>,
 }
 
+/// The endpoints that share one pattern.
 #[derive(Clone, Default)]
 struct EndpointRoute {
-    /// By operation, places in `all`.
+    /// For each operation, the index of its endpoint in [`Endpoints::endpoints`].
     endpoint_indexes: [Option<usize>; Operation::ALL.len()],
-    /// The name in `{*name}`.
+    /// The name of the pattern's `{*name}` or `{+name}` parameter.
     catch_all_name: Option<&'static str>,
 }
 
+/// A pattern of the form `prefix{*name}suffix`.
 struct SuffixRoute {
     prefix: &'static str,
     suffix: &'static str,
     route: EndpointRoute,
 }
 
-/// An endpoint, and the fields that the path gives.
+/// A matched endpoint and its path parameters.
 type EndpointMatch<'t, 'p, E> = (&'t Endpoint<E>, Vec<RawField<'p>>);
 
 impl<E: Sync + 'static> Endpoints<E> {
-    /// A table.
+    /// Builds a table.
     ///
     /// # Panics
-    /// When two rows are the same or cannot be told apart: a mistake in the table, found by any test.
+    /// If two rows have the same operation and pattern, or their patterns conflict. Any test that builds the table finds this.
     #[must_use]
     pub fn new(
         name: &'static str,
@@ -357,7 +366,7 @@ impl<E: Sync + 'static> Endpoints<E> {
 
     #[expect(
         clippy::panic,
-        reason = "a table is written in code, and made once at the start"
+        reason = "a table is defined in code and built once at startup"
     )]
     #[inline(never)]
     fn from_vec(
@@ -377,6 +386,7 @@ impl<E: Sync + 'static> Endpoints<E> {
                 );
             }
         }
+
         let mut table = Self {
             name,
             about: description,
@@ -390,19 +400,21 @@ impl<E: Sync + 'static> Endpoints<E> {
             renew_lease: None,
             periodic: None,
         };
+
         for (pattern, route) in patterns {
             table.add_route(pattern, route);
         }
         table
     }
 
-    #[expect(clippy::panic, reason = "see `of_rows`")]
+    #[expect(clippy::panic, reason = "see `from_vec`")]
     fn add_route(&mut self, pattern: &'static str, route: EndpointRoute) {
         let mut insert = |pattern: &str, route: &EndpointRoute| {
             if let Err(error) = self.router.insert(pattern, route.clone()) {
                 panic!("{}: {pattern}: {error}", self.name);
             }
         };
+
         match split_catch_all(pattern) {
             Some((prefix, _, suffix)) if !suffix.is_empty() => {
                 self.suffix_routes.push(SuffixRoute {
@@ -414,7 +426,7 @@ impl<E: Sync + 'static> Endpoints<E> {
             Some(_) if pattern.contains("{+") => insert(&pattern.replace("{+", "{*"), &route),
             Some((prefix, _, _)) => {
                 insert(pattern, &route);
-                // matchit wants at least one character there; Vault lists the root of a mount so.
+                // matchit's catch-all needs at least one character, but Vault lists the root of a mount with an empty one.
                 if prefix.is_empty() {
                     self.root_route = Some(route);
                 } else {
@@ -427,7 +439,7 @@ impl<E: Sync + 'static> Endpoints<E> {
                     .get(Operation::List as usize)
                     .is_some_and(Option::is_some)
                 {
-                    // A folder is asked for with a slash, anything else without.
+                    // The path of a list request has a trailing slash, and that of other operations has none.
                     insert(&format!("{pattern}/"), &route);
                 }
                 if pattern.is_empty() {
@@ -439,8 +451,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         }
     }
 
-    /// What a token's renewal is decided by: how tokens shall be now, from what the login's [`LoginGrant`](super::LoginGrant) kept. Without this a
-    /// token is renewed as it was made.
+    /// Sets the handler that decides on the renewal of a token. It gets the `internal` data of the login's [`LoginGrant`](super::LoginGrant), and returns the token's current settings. Without it, a token is renewed with its original settings.
     #[must_use]
     pub fn on_token_renewal<A: Params>(
         mut self,
@@ -458,7 +469,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         self
     }
 
-    /// As [`Endpoints::on_token_renewal`], for an auth method that also looks up the user's groups again.
+    /// Like [`Endpoints::on_token_renewal`], for an auth method that also looks up the user's groups again.
     #[must_use]
     pub fn on_token_renewal_with_groups<A: Params>(
         mut self,
@@ -468,7 +479,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         self
     }
 
-    /// See [`Endpoints::on_token_renewal`]; `internal` is what the login kept.
+    /// Calls the [token renewal handler](Endpoints::on_token_renewal) with the login's `internal` data. Returns `None` if there is no handler.
     pub async fn renew_token(
         &self,
         cx: Cx<'_, E>,
@@ -478,7 +489,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         decision.map(|decision| decision.settings).transpose()
     }
 
-    /// See [`Endpoints::on_token_renewal_with_groups`].
+    /// Like [`Endpoints::renew_token`], and also returns the user's groups: see [`Endpoints::on_token_renewal_with_groups`].
     pub async fn renew_token_with_groups(
         &self,
         cx: Cx<'_, E>,
@@ -490,8 +501,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         renew(cx, &to_raw_fields(internal)).await.map(Some)
     }
 
-    /// Revokes what was given out with a lease, from what that kept as [`Lease::internal`]. Called until it succeeds, and perhaps once
-    /// more: what is not there any more, or never was, counts as revoked.
+    /// Sets the handler that revokes a leased secret, given its [`Lease::internal`] data. It is called until it succeeds, and possibly once more, so it must succeed for a secret that no longer exists or never existed.
     #[must_use]
     pub fn on_lease_revocation<A: Params>(
         mut self,
@@ -501,7 +511,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         self
     }
 
-    /// See [`Endpoints::on_lease_revocation`].
+    /// Calls the [revocation handler](Endpoints::on_lease_revocation), if there is one.
     pub async fn revoke_lease(
         &self,
         cx: Cx<'_, E>,
@@ -513,8 +523,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         }
     }
 
-    /// How a lease shall be from now on that is renewed, from what it kept; [`Cx::lease_ttl`] says for how long. Without this it is renewed
-    /// as it was made.
+    /// Sets the handler that renews a lease. It gets the [`Lease::internal`] data and returns the updated lease, whose TTL [`Cx::lease_ttl`] calculates. Without it, a lease is renewed with its original settings.
     #[must_use]
     pub fn on_lease_renewal<A: Params>(
         mut self,
@@ -524,7 +533,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         self
     }
 
-    /// See [`Endpoints::on_lease_renewal`].
+    /// Calls the [lease renewal handler](Endpoints::on_lease_renewal). Returns `None` if there is no handler.
     pub async fn renew_lease(
         &self,
         cx: Cx<'_, E>,
@@ -536,8 +545,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         }
     }
 
-    /// What the leader does for each mount, the first time soon after it leads, and `every` so often from then on. It has to find out
-    /// by itself what is due; what fails is done the next time. [`Transaction::commit_now`] makes several transactions of it.
+    /// Sets a task that the leader runs for each mount: first soon after it is elected, and then every `interval`. The task must determine by itself what is due, and failed work is retried in the next run. It can commit several transactions with [`Transaction::commit_now`].
     #[must_use]
     pub fn with_periodic_task(
         mut self,
@@ -548,12 +556,12 @@ impl<E: Sync + 'static> Endpoints<E> {
         self
     }
 
-    /// How often there is something to do.
+    /// The interval of the periodic task, or `None` if there is no task.
     pub fn periodic_interval(&self) -> Option<Duration> {
         self.periodic.as_ref().map(|(interval, _)| *interval)
     }
 
-    /// See [`Endpoints::with_periodic_task`].
+    /// Runs the [periodic task](Endpoints::with_periodic_task) once, if there is one.
     pub async fn run_periodic_task(&self, cx: Cx<'_, E>) -> Result<(), Failure> {
         match &self.periodic {
             Some((_, task)) => task(cx, &[]).await,
@@ -561,7 +569,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         }
     }
 
-    /// Which role a login is for, from what it says, so that quotas can tell logins apart. Empty: none that there is.
+    /// Sets the handler that determines a login's role from its fields, for quotas per role. It returns an empty string if no existing role matches.
     #[must_use]
     pub fn with_role_resolver<A: Params>(
         mut self,
@@ -571,12 +579,12 @@ impl<E: Sync + 'static> Endpoints<E> {
         self
     }
 
-    /// Whether [`Endpoints::resolve_role`] can say something.
+    /// Whether the table has a [role resolver](Endpoints::with_role_resolver).
     pub fn has_role_resolver(&self) -> bool {
         self.resolve_role.is_some()
     }
 
-    /// See [`Endpoints::with_role_resolver`].
+    /// Calls the [role resolver](Endpoints::with_role_resolver). Returns an empty string if there is none.
     pub async fn resolve_role(&self, cx: Cx<'_, E>) -> Result<String, Failure> {
         let Some(resolver) = &self.resolve_role else {
             return Ok(String::new());
@@ -584,12 +592,12 @@ impl<E: Sync + 'static> Endpoints<E> {
         resolver(cx, &to_raw_fields(cx.request.fields)).await
     }
 
-    /// Every row, for whatever follows from the table.
+    /// Returns every row, in the order of declaration.
     pub fn rows(&self) -> impl Iterator<Item = &Row> {
         self.endpoints.iter().map(|endpoint| &endpoint.row)
     }
 
-    /// What there is to know about an endpoint.
+    /// Returns the row that serves `operation` on `path`, or the error for an unsupported path or operation.
     pub fn row(&self, operation: Operation, path: &str) -> Result<&Row, Failure> {
         Ok(&self.route(operation, path)?.0.row)
     }
@@ -600,7 +608,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         endpoints.filter_map(|endpoint| Some((&endpoint.row, endpoint.equivalents.as_ref()?)))
     }
 
-    /// Vault's equivalents of a request, if its row declares any. `fields` is `None` if there is only a question about the path.
+    /// Returns Vault's equivalents of a request, if its row declares any. `fields` is `None` when only the capabilities on the path are queried.
     pub fn resolve_equivalents(
         &self,
         operation: Operation,
@@ -617,6 +625,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         )
     }
 
+    /// Finds the endpoint for a request, and extracts its path parameters.
     fn route<'t, 'p>(
         &'t self,
         operation: Operation,
@@ -626,30 +635,31 @@ impl<E: Sync + 'static> Endpoints<E> {
         't: 'p,
     {
         let mut raw_fields = Vec::with_capacity(8);
-        let suffix_route = self.suffix_routes.iter().find_map(|suffix_route| {
+        let suffix_match = self.suffix_routes.iter().find_map(|suffix_route| {
             let parameter = path
                 .strip_prefix(suffix_route.prefix)?
                 .strip_suffix(suffix_route.suffix)?;
-            Some((&suffix_route.route, parameter)).filter(|_| !parameter.is_empty())
+            if parameter.is_empty() {
+                return None;
+            }
+            Some((&suffix_route.route, parameter))
         });
-        let path = match suffix_route {
-            Some((matched, parameter)) => {
-                raw_fields.extend(
-                    matched
-                        .catch_all_name
-                        .map(|name| RawField::from_path(name, parameter)),
-                );
-                matched
+
+        let route = match suffix_match {
+            Some((route, parameter)) => {
+                if let Some(name) = route.catch_all_name {
+                    raw_fields.push(RawField::from_path(name, parameter));
+                }
+                route
             }
             None if path.is_empty() => {
                 let root = self
                     .root_route
                     .as_ref()
                     .ok_or_else(Failure::unsupported_path)?;
-                raw_fields.extend(
-                    root.catch_all_name
-                        .map(|name| RawField::from_path(name, "")),
-                );
+                if let Some(name) = root.catch_all_name {
+                    raw_fields.push(RawField::from_path(name, ""));
+                }
                 root
             }
             None => {
@@ -669,16 +679,17 @@ impl<E: Sync + 'static> Endpoints<E> {
                     raw_fields.push(RawField::from_path(name, value));
                 }
                 if let Some(name) = catch_all_name {
-                    let value = matched.params.get(name).unwrap_or_default();
-                    let folder = value
-                        .strip_suffix('/')
-                        .filter(|_| operation == Operation::List);
-                    raw_fields.push(RawField::from_path(name, folder.unwrap_or(value)));
+                    let mut value = matched.params.get(name).unwrap_or_default();
+                    if operation == Operation::List {
+                        value = value.strip_suffix('/').unwrap_or(value);
+                    }
+                    raw_fields.push(RawField::from_path(name, value));
                 }
                 matched.value
             }
         };
-        let index = path
+
+        let index = route
             .endpoint_indexes
             .get(operation as usize)
             .copied()
@@ -687,7 +698,9 @@ impl<E: Sync + 'static> Endpoints<E> {
         Ok((endpoint.ok_or(Failure::UnsupportedOperation)?, raw_fields))
     }
 
-    /// Checks that the caller may, and carries the request out: the only way to a handler.
+    /// Authorizes the request and executes it. This is the only way to call an endpoint's handler.
+    ///
+    /// The core must have authenticated the token and set [`Request::rights`]. The table checks those capabilities against the row's [`AuthRequirement`], and fails with [`Failure::Denied`] if they are insufficient.
     pub fn handle_request<'a>(
         &'a self,
         engine: &'a E,
@@ -719,6 +732,14 @@ impl<E: Sync + 'static> Endpoints<E> {
         Some(endpoint.existence_check.as_ref()?(cx, &raw_fields))
     }
 
+    /// Checks the caller's capabilities and starts the handler. The steps, in order:
+    ///
+    /// 1. Help for the whole mount is returned without any check here.
+    /// 2. The request is routed. A routing error is held back until step 5, and the request is meanwhile treated as [`AuthRequirement::Capability`].
+    /// 3. A request without a token is denied if the row requires one.
+    /// 4. For `Capability` and `Sudo`, the token needs the operation's capability, or `create` for a write. For `Sudo`, it also needs `sudo`. A help request skips this step.
+    /// 5. The routing error or the path's help is returned, or the feature level is checked.
+    /// 6. If a write's token has only one of `create` and `update`, the existence check decides which one is required. Without an existence check, `update` is required.
     fn authorize_and_invoke<'a>(
         &'a self,
         cx: Cx<'a, E>,
@@ -729,8 +750,9 @@ impl<E: Sync + 'static> Endpoints<E> {
             let overview = reference::mount_help(self.name, self.about, &rows);
             return Ok(Box::pin(ready(overview)));
         }
+
         let matched = if request.wants_help {
-            // Asked for with GET, it is about the path.
+            // Help is requested with GET, but covers every operation on the path.
             let mut operations = Operation::ALL.into_iter();
             operations
                 .find_map(|operation| self.route(operation, request.path).ok())
@@ -738,12 +760,15 @@ impl<E: Sync + 'static> Endpoints<E> {
         } else {
             self.route(request.operation, request.path)
         };
-        // What is not there needs the same rights as what is, so that nobody learns which it is by asking.
+
+        // An unknown path requires a capability too, so that an unauthorized caller cannot probe which paths exist.
         let auth = matched
             .as_ref()
             .map_or(AuthRequirement::Capability, |(endpoint, _)| {
                 endpoint.row.auth
             });
+
+        // A row that requires no capability is checked with all capabilities, so that every check below passes. The handler still sees the token's real capabilities.
         let (capabilities, also_required) = match (auth, request.rights) {
             (
                 AuthRequirement::None | AuthRequirement::ValidIfPresent | AuthRequirement::Optional,
@@ -759,36 +784,43 @@ impl<E: Sync + 'static> Endpoints<E> {
             }
             (AuthRequirement::Sudo, Some(capabilities)) => (capabilities, Capabilities::SUDO),
         };
+
+        // For a write, `has_capability` means `update`. `create` alone passes provisionally, until the existence check.
         let has_capability = capabilities.contains(Capabilities::for_operation(request.operation));
         let can_create =
             request.operation == Operation::Write && capabilities.contains(Capabilities::CREATE);
-        if !((has_capability || can_create) && capabilities.contains(also_required)
-            || request.wants_help)
-        {
+        let is_authorized = (has_capability || can_create) && capabilities.contains(also_required);
+        if !is_authorized && !request.wants_help {
             return Err(Failure::Denied);
         }
+
         let (endpoint, mut raw_fields) = matched?;
         if request.wants_help {
-            let (rows, pattern) = (Vec::from_iter(self.rows()), endpoint.row.pattern);
+            let rows = Vec::from_iter(self.rows());
+            let pattern = endpoint.row.pattern;
             let help = reference::path_help(self.name, self.about, &rows, pattern, request.path);
             return Ok(Box::pin(ready(help)));
         }
+
         if let Some(feature) = endpoint.requires_feature {
             feature.require(cx.store.feature_level())?;
         }
+
         endpoint.row.add_fields(request.fields, &mut raw_fields);
         match &endpoint.existence_check {
-            // Only who has one of `create` and `update` pays for the question which it takes.
+            // The check is skipped if the token has both `create` and `update`. It runs in the request's transaction, so its reads are preconditions of the commit.
             Some(exists)
                 if request.operation == Operation::Write && has_capability != can_create =>
             {
                 Ok(Box::pin(async move {
+                    // `update` alone requires that the object exists, and `create` alone that it does not.
                     if exists(cx, &raw_fields).await? != has_capability {
                         return Err(Failure::Denied);
                     }
                     endpoint.invoke(cx, &raw_fields)?.await
                 }))
             }
+            // `create` alone is not sufficient without an existence check.
             _ if !has_capability => Err(Failure::Denied),
             _ => endpoint.invoke(cx, &raw_fields),
         }
@@ -796,6 +828,7 @@ impl<E: Sync + 'static> Endpoints<E> {
 }
 
 impl<E: Sync + 'static> Endpoint<E> {
+    /// Validates the PEM, unsupported and pagination fields, and starts the handler. The request must already be authorized.
     fn invoke<'a>(
         &self,
         cx: Cx<'a, E>,
@@ -808,6 +841,7 @@ impl<E: Sync + 'static> Endpoint<E> {
         }
         let warnings = unsupported::check(&self.row.unsupported, cx.request.fields)?;
         let page = cx.page()?;
+
         let mut pending = (self.handler)(cx, raw_fields);
         if !page.is_unbounded() {
             pending = Box::pin(pending.map(move |response| page.apply_to_response(response?)));
@@ -827,7 +861,7 @@ fn to_raw_fields(fields: &RequestFields) -> Vec<RawField<'_>> {
         .collect()
 }
 
-/// What stands in front of `{*name}`, the name, and what follows.
+/// Splits a pattern with `{*name}` or `{+name}` into the prefix, the name and the suffix.
 fn split_catch_all(pattern: &'static str) -> Option<(&'static str, &'static str, &'static str)> {
     let (prefix, rest) = pattern
         .split_once("{*")

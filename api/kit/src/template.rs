@@ -4,7 +4,7 @@
 //! {{ if .DisplayName }}{{ .DisplayName }}{{ else }}v{{ end }}-{{ printf "%.8s-%s" .RoleName (random 20) | lowercase }}
 //! ```
 //!
-//! Pipelines, `if`, `with`, variables and comments are supported. `range` and nested templates are rejected, so rendering always ends.
+//! Pipelines, `if`, `with`, variables and comments are supported. `range` and nested templates are rejected, so rendering always terminates.
 
 mod functions;
 mod parse;
@@ -18,16 +18,15 @@ use super::Failure;
 #[allow(deprecated)]
 pub use crate::compat::template::*;
 
-/// Longest template, bytes.
 const MAX_TEMPLATE_BYTES: usize = 4096;
-/// Longest text that it may make, bytes.
+/// Limit on the output, and on every intermediate string.
 const MAX_OUTPUT_BYTES: usize = 64 << 10;
 /// The cursor, which is treated as a variable that `with` declares.
 const DOT: &str = ".";
 /// The variable that holds the fields.
 const ROOT: &str = "$";
 
-/// A template that can be used.
+/// A parsed and validated username template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsernameTemplate {
     nodes: Vec<TemplateNode>,
@@ -38,19 +37,19 @@ pub struct UsernameTemplate {
 enum TemplateNode {
     Text(String),
     Action(TemplatePipeline),
-    /// The first branch whose condition holds, or else the nodes.
+    /// Renders the first branch whose condition is true, or else the `else` nodes.
     Conditional(Vec<TemplateBranch>, Vec<TemplateNode>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct TemplateBranch {
-    /// `with`, not `if`.
+    /// True for `with`, and false for `if`.
     sets_dot: bool,
     condition: TemplatePipeline,
     body: Vec<TemplateNode>,
 }
 
-/// An operand, and the calls after `|`: each gets the value before it as its last argument.
+/// An operand and the calls after `|`. Each call gets the previous value as its last argument.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct TemplatePipeline {
     target: Option<AssignmentTarget>,
@@ -75,14 +74,14 @@ struct TemplateCall {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum TemplateOperand {
     Literal(TemplateValue),
-    /// A variable, and the field of it that is selected.
+    /// A variable, with an optional field selector.
     Variable(String, Option<String>),
     Call(TemplateCall),
     Parenthesized(Box<TemplatePipeline>),
 }
 
 impl UsernameTemplate {
-    /// Reads a template. `fields` are those that it may name.
+    /// Parses a template. `fields` are the field names that it may refer to.
     pub fn parse(text: &str, fields: &[&str]) -> Result<Self, Failure> {
         parse::parse_template(text, fields)
     }
@@ -93,7 +92,7 @@ impl UsernameTemplate {
         self.is_extended
     }
 
-    /// The text that it makes now, `now_ms` after the Unix epoch, of these fields.
+    /// Renders the template with these field values. `now_ms` is the current time in milliseconds since the Unix epoch.
     pub fn render(&self, fields: &[(&str, &str)], now_ms: u64) -> Result<String, Failure> {
         let mut renderer = TemplateRenderer {
             fields,
@@ -109,7 +108,7 @@ impl UsernameTemplate {
 struct TemplateRenderer<'a> {
     fields: &'a [(&'a str, &'a str)],
     now_ms: u64,
-    /// The innermost last.
+    /// The variables in scope, innermost last.
     variables: Vec<(&'a str, TemplateValue)>,
     output: String,
 }
@@ -144,8 +143,9 @@ impl<'a> TemplateRenderer<'a> {
         for branch in branches {
             let value = self.eval_pipeline(&branch.condition)?;
             if value.is_true() {
-                self.variables
-                    .extend(branch.sets_dot.then_some((DOT, value)));
+                if branch.sets_dot {
+                    self.variables.push((DOT, value));
+                }
                 return Ok(Some(&branch.body));
             }
         }

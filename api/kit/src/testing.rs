@@ -1,6 +1,6 @@
-//! A mount in memory, for tests of tables: a request runs as it does behind the API, in a transaction that is committed at its end.
+//! An in-memory mount for testing endpoint tables. As in the server, a request runs in a transaction that is committed at its end.
 //!
-//! Part of the library so that every crate with a table can use it. No server does: nothing here is encrypted, or outlives the test.
+//! The module is part of the library so that every crate with a table can use it. The server never does: nothing here is encrypted or outlives the test.
 
 mod mock_server;
 mod mutations;
@@ -31,41 +31,41 @@ use super::{
 #[allow(deprecated)]
 pub use crate::compat::testing::*;
 
-/// A mount, who asks it, and when. Change what a test is about.
+/// An in-memory mount, with the caller and the time of its requests. A test sets the fields that it needs.
 pub struct TestMount<'t, E: 'static = ()> {
-    /// What answers.
+    /// The endpoint table under test.
     pub table: &'t Endpoints<E>,
-    /// What the table is about besides stored data.
+    /// See [`Cx::engine`].
     pub engine: &'t E,
-    /// The mount's data.
+    /// The mount's storage.
     pub data: MemoryStorageView,
-    /// `None`: without a token.
+    /// The caller's capabilities on every path, or `None` for requests without a token.
     pub rights: Option<Capabilities>,
-    /// See [`Caller::owner`].
+    /// The caller's cubbyhole ID: see [`Caller::owner`].
     pub owner: &'t str,
     /// See [`Caller::entity_id`].
     pub entity_id: &'t str,
     /// See [`Request::authorization`].
     pub authorization: &'t str,
-    /// Who sends the requests.
+    /// The client's IP address.
     pub client: IpAddr,
-    /// What is sent to endpoints that take bytes.
+    /// The body for endpoints that accept a raw body.
     pub body: Vec<u8>,
     /// See [`Request::certificates`].
     pub certificates: Vec<Vec<u8>>,
-    /// Milliseconds since the Unix epoch. Stands still.
+    /// The time of every request, in milliseconds since the Unix epoch. It does not advance.
     pub now_ms: u64,
     /// See [`RequestMount::accessor`].
     pub accessor: &'t str,
-    /// For who renews a lease.
+    /// See [`Request::renewal`].
     pub renewal: RenewalParams,
     /// The mount's options.
     pub options: Option<BTreeMap<String, String>>,
     /// See [`RequestMount::lockout`].
     pub lockout: Option<LockoutConfig>,
-    /// Names of entities by their ids: all that templates know here.
+    /// Entity names by entity ID. The name is the only identity data that templates can use here.
     pub names: BTreeMap<String, String>,
-    /// All mounts: by accessor, path and type.
+    /// The path and type of each mount, by accessor.
     pub mounts: BTreeMap<String, (String, String)>,
 }
 
@@ -84,7 +84,7 @@ impl IdentityLookup for BTreeMap<String, String> {
 }
 
 impl<'t> TestMount<'t> {
-    /// An empty mount, asked by somebody who may do everything.
+    /// Creates an empty mount whose caller has every capability.
     #[must_use]
     pub fn new(table: &'t Endpoints) -> Self {
         Self::with_engine(table, &())
@@ -92,7 +92,7 @@ impl<'t> TestMount<'t> {
 }
 
 impl<'t, E: Sync + 'static> TestMount<'t, E> {
-    /// The same, for a table that needs an `E`.
+    /// Like [`TestMount::new`], for a table that needs engine state.
     #[must_use]
     pub fn with_engine(table: &'t Endpoints<E>, engine: &'t E) -> Self {
         Self {
@@ -116,7 +116,7 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         }
     }
 
-    /// Carries out a request and commits what it writes. `body` is a JSON object, as text or as a [`Value`].
+    /// Executes a request and commits its writes. `body` is a JSON object, as text or as a [`Value`].
     pub async fn run(
         &self,
         operation: Operation,
@@ -124,7 +124,7 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         body: impl Display,
     ) -> Result<Response, Failure> {
         let body = body.to_string();
-        // As behind the API: once more if somebody was faster.
+        // Retry after a write conflict, as the server does.
         for _ in 0..10 {
             let (response, read_write_set) = self.run_uncommitted(operation, path, &body).await?;
             if self.data.commit(read_write_set) {
@@ -137,7 +137,7 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         Err(Failure::Overtaken)
     }
 
-    /// The same without committing: to inspect what would be written, and for requests that meet.
+    /// Executes a request without committing it, to inspect its writes or to test concurrent requests.
     pub async fn run_uncommitted(
         &self,
         operation: Operation,
@@ -149,6 +149,7 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         let fields = RequestFields::from(fields);
         let is_normalized = operation != Operation::List || path.is_empty() || path.ends_with('/');
         let path = [path, if is_normalized { "" } else { "/" }].concat();
+
         let request = self.request(operation, &path, &fields);
         let transaction = Transaction::new(&self.data);
         let response = self
@@ -158,7 +159,7 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         Ok((response, transaction.finish()))
     }
 
-    /// How a token shall be now whose login kept `internal`.
+    /// Calls the token renewal handler with the `internal` data of a login.
     pub async fn renew(
         &self,
         internal: &BTreeMap<String, String>,
@@ -176,7 +177,7 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         self.table.renew_token(cx, &fields).await
     }
 
-    /// Does something for the mount that no endpoint does, and commits what that writes: revokes a lease, renews it, does the regular work.
+    /// Runs `work` in a transaction outside any endpoint, and commits its writes. Use it to revoke or renew a lease, or to run the periodic task.
     pub async fn with_transaction<T>(
         &self,
         internal: &RequestFields,
@@ -236,7 +237,7 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         }
     }
 
-    /// As [`TestMount::run`], but without a runtime, for handlers that wait for nothing but storage and the CPU pool.
+    /// Like [`TestMount::run`], but without a runtime, for handlers that wait only for storage and the CPU pool.
     pub fn run_blocking(
         &self,
         operation: Operation,
@@ -249,12 +250,14 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
                 let _ = self.0.send(());
             }
         }
+
         let (sender, receiver) = mpsc::channel();
         let waker = Waker::from(Arc::new(ChannelWaker(sender)));
-        // Inside a runtime, an exhausted budget would wait for this very thread to yield.
+        // Inside a runtime, an exhausted cooperative budget would wait for this blocked thread to yield.
         let mut future = pin!(tokio::task::coop::unconstrained(
             self.run(operation, path, body)
         ));
+
         loop {
             if let Poll::Ready(response) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return response;
@@ -265,7 +268,7 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         }
     }
 
-    /// What stands under `data` in the answer; `null` if there is none.
+    /// Executes a request and returns the response's `data`, or `null` if it has none.
     pub fn data(
         &self,
         operation: Operation,
@@ -280,16 +283,16 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
     }
 }
 
-/// Values by path.
+/// An in-memory [`StorageView`].
 #[derive(Default)]
 pub struct MemoryStorageView(Mutex<MemoryStorageState>);
 
 #[derive(Default)]
 struct MemoryStorageState {
-    /// Number of the last write.
+    /// The index of the last commit.
     last_index: u64,
     values: BTreeMap<String, MemoryStorageEntry>,
-    /// `None`: the highest.
+    /// `None` means the highest level.
     feature_level: Option<u32>,
     pending_leases: Vec<Lease>,
 }
@@ -301,12 +304,12 @@ struct MemoryStorageEntry {
 }
 
 impl MemoryStorageView {
-    /// Sets the cluster's feature level, which is the highest otherwise.
+    /// Sets the cluster's feature level. The default is the highest level.
     pub fn set_feature_level(&self, level: u32) {
         self.state().feature_level = Some(level);
     }
 
-    /// The leases that were announced since the last call, and not withdrawn.
+    /// Returns the pending leases that were committed since the last call and not discarded.
     #[must_use]
     pub fn take_pending_leases(&self) -> Vec<Lease> {
         std::mem::take(&mut self.state().pending_leases)
@@ -316,7 +319,7 @@ impl MemoryStorageView {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Everything that is stored, and whether the HSM wraps it.
+    /// Returns every stored path, and whether its value is marked for seal wrap.
     #[must_use]
     pub fn paths(&self) -> Vec<(String, bool)> {
         let state = self.state();
@@ -326,7 +329,7 @@ impl MemoryStorageView {
             .collect()
     }
 
-    /// All the writes, or none if something that was read has changed since.
+    /// Applies all writes and returns true, or applies none and returns false if a value that was read has changed.
     #[must_use]
     pub fn commit(&self, read_write_set: ReadWriteSet) -> bool {
         let mut state = self.state();
@@ -336,6 +339,7 @@ impl MemoryStorageView {
         if !read_write_set.reads.iter().all(is_unchanged) {
             return false;
         }
+
         state.last_index += 1;
         let mod_index = state.last_index;
         for StorageWrite {
@@ -403,7 +407,7 @@ impl StorageView for MemoryStorageView {
         Ok(names)
     }
 
-    /// What was announced is never revoked here.
+    /// Unlike in the server, pending leases are never revoked.
     async fn commit(
         &self,
         read_write_set: ReadWriteSet,

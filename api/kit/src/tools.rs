@@ -1,4 +1,4 @@
-//! Random bytes and hashes, for scripts that have nothing better at hand: ready handlers for `sys/tools` and transit.
+//! The handlers for random bytes and hashes, which `sys/tools` and transit share.
 
 mod drbg;
 
@@ -15,9 +15,9 @@ use super::{
 #[allow(deprecated)]
 pub use crate::compat::tools::*;
 
-/// Bytes, if nobody says how many.
+/// The number of bytes if the request gives none.
 const DEFAULT_RANDOM_BYTES: i64 = 32;
-/// Most bytes at a time.
+/// The maximum number of bytes per request.
 const MAX_RANDOM_BYTES: i64 = 10 << 20;
 
 /// Parameters for generating random bytes.
@@ -46,13 +46,14 @@ struct GenerateRandomResponse {
     random_bytes: Secret,
 }
 
-/// Makes some.
+/// Generates random bytes.
 pub async fn random(
     _: Cx<'_, impl Sync>,
     params: GenerateRandomRequest,
 ) -> Result<Response, Failure> {
+    // The path parameter `urlbytes` is either the entropy source or the byte count.
     let is_source = |text: &str| matches!(text, "platform" | "seal" | "all");
-    let (source, count) = if params.source.is_empty() && is_source(&params.urlbytes) {
+    let (source, count_in_path) = if params.source.is_empty() && is_source(&params.urlbytes) {
         (params.urlbytes.as_str(), "")
     } else {
         (params.source.as_str(), params.urlbytes.as_str())
@@ -62,21 +63,25 @@ pub async fn random(
             "unsupported entropy source {source:?}; use platform, seal or all"
         )));
     }
-    let count = match count {
+
+    let requested = match count_in_path {
         "" => params.bytes.unwrap_or(DEFAULT_RANDOM_BYTES),
-        count => count
+        text => text
             .parse()
             .map_err(|_| Failure::bad_request("error parsing url-set byte count: not a number"))?,
     };
-    if count < 1 {
+    if requested < 1 {
         return Err(Failure::bad_request("'bytes' cannot be less than 1"));
     }
-    let count = usize::try_from(count)
-        .ok()
-        .filter(|_| count <= MAX_RANDOM_BYTES);
-    let count = count.ok_or_else(|| {
-        Failure::BadRequest(format!("'bytes' should be less than {MAX_RANDOM_BYTES}"))
-    })?;
+    let count = match usize::try_from(requested) {
+        Ok(count) if requested <= MAX_RANDOM_BYTES => count,
+        Ok(_) | Err(_) => {
+            return Err(Failure::BadRequest(format!(
+                "'bytes' should be less than {MAX_RANDOM_BYTES}"
+            )));
+        }
+    };
+
     let uses_drbg = matches!(params.drbg.as_str(), "auto" | "hmacdrbg");
     let format = params.format;
     let generate = move || {
@@ -90,16 +95,16 @@ pub async fn random(
         Response::from_data(&GenerateRandomResponse { random_bytes })
     };
     let mut response = run_on_cpu_pool_if(count > MAX_INLINE_BYTES, generate).await??;
-    // Version 0.1.0 accepted any value.
+
+    // An unknown value is only a warning, because version 0.1.0 accepted any value.
     if !uses_drbg && !params.drbg.is_empty() {
         response = response.with_warning("drbg is ignored: it must be \"auto\" or \"hmacdrbg\"");
     }
-    Ok(if source == "seal" && !random::is_augmented() {
-        response
-            .with_warning("no seal/entropy augmentation available, using platform entropy source")
-    } else {
-        response
-    })
+    if source == "seal" && !random::is_augmented() {
+        response = response
+            .with_warning("no seal/entropy augmentation available, using platform entropy source");
+    }
+    Ok(response)
 }
 
 fn encode_bytes(bytes: &[u8], format: &str) -> Result<String, Failure> {
@@ -135,7 +140,7 @@ pub struct HashDataResponse {
     sum: String,
 }
 
-/// Hashes something.
+/// Hashes the request's input.
 pub async fn hash(
     _: Cx<'_, impl Sync>,
     params: HashDataRequest,
@@ -164,7 +169,7 @@ fn compute_hash(params: &HashDataRequest) -> Result<HashDataResponse, Failure> {
     })
 }
 
-/// The hash of `input` by an algorithm of the names above; `None`: there is no such.
+/// Hashes `input`. `algorithm` is Vault's name, such as `sha2-256`. Returns `None` for an unknown name.
 #[must_use]
 pub fn digest(algorithm: &str, input: &[u8]) -> Option<Vec<u8>> {
     crypto::digest(algorithm, input)

@@ -9,14 +9,14 @@ use serde_json::Value;
 pub use crate::compat::unsupported::*;
 use crate::{Failure, RequestFields, duration, fields::parse_bool};
 
-/// Such a field; see [`Endpoint::unsupported`](crate::Endpoint::unsupported).
+/// A request field that is not implemented: see [`Endpoint::unsupported`](crate::Endpoint::unsupported).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnsupportedField {
-    /// As in a request.
+    /// The field's name in a request.
     pub name: &'static str,
     /// Completes "NAME is not supported: " or "NAME is ignored: ".
     pub reason: &'static str,
-    /// Another value than the default is a 400, and not only a warning.
+    /// Whether a non-default value is rejected with a 400. Otherwise it causes a warning.
     pub is_refused: bool,
     default: Option<&'static str>,
 }
@@ -44,7 +44,7 @@ impl UnsupportedField {
         }
     }
 
-    /// The value that describes what Strongroom does, if that is not `false`, 0 or empty: a word, a number, a duration or `true`.
+    /// Sets the value that describes Strongroom's behavior, if that is not `false`, 0 or empty. It can be a word, a number, a duration or `true`.
     #[must_use]
     pub const fn with_default(mut self, default: &'static str) -> Self {
         self.default = Some(default);
@@ -74,35 +74,31 @@ impl UnsupportedField {
     }
 }
 
-/// The warnings for those of `unsupported` that are set in `fields`.
+/// Returns a warning for each ignored field in `unsupported` that has a non-default value in `fields`.
 ///
 /// # Errors
-/// `BadRequest` for the first that is refused.
+/// `BadRequest` for the first refused field that has a non-default value.
 pub(crate) fn check(
     unsupported: &[UnsupportedField],
     fields: &RequestFields,
 ) -> Result<Vec<String>, Failure> {
-    let is_set = |field: &&UnsupportedField| {
-        fields
-            .get(field.name)
-            .is_some_and(|value| !field.is_default(value))
-    };
-    let outcomes = unsupported.iter().filter(is_set).map(
-        |UnsupportedField {
-             name,
-             reason,
-             is_refused,
-             ..
-         }| {
-            if *is_refused {
-                return Err(Failure::BadRequest(format!(
-                    "{name} is not supported: {reason}"
-                )));
-            }
-            Ok(format!("{name} is ignored: {reason}"))
-        },
-    );
-    outcomes.collect()
+    let mut warnings = Vec::new();
+    for field in unsupported {
+        let UnsupportedField { name, reason, .. } = field;
+        if fields
+            .get(*name)
+            .is_none_or(|value| field.is_default(value))
+        {
+            continue;
+        }
+        if field.is_refused {
+            return Err(Failure::BadRequest(format!(
+                "{name} is not supported: {reason}"
+            )));
+        }
+        warnings.push(format!("{name} is ignored: {reason}"));
+    }
+    Ok(warnings)
 }
 
 #[cfg(test)]

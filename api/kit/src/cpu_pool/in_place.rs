@@ -1,6 +1,6 @@
-//! Heavy work on borrowed data, which cannot wait in the pool's queues: parsing and auditing large requests.
+//! Runs heavy work on borrowed data, which cannot wait in the pool's queues: parsing and auditing large requests.
 //!
-//! It runs on further threads of the pool's priority. The request's thread blocks, and the runtime continues its other tasks on another.
+//! The work runs on separate threads that have the pool's priority. The request's thread blocks, and the runtime moves its other tasks to another thread.
 
 use std::sync::LazyLock;
 
@@ -24,9 +24,10 @@ static THREADS: LazyLock<Option<ThreadPool>> = LazyLock::new(|| {
     threads.build().ok()
 });
 
-/// Runs `work` now. If it `is_heavy`, other tasks do not wait for it. For the later stages of a request, which [`run_in_place_limited`] has paced.
+/// Runs `work` immediately. If it `is_heavy`, it does not block other tasks. Use it for the later stages of a request that [`run_in_place_limited`] has already throttled.
 pub fn run_in_place<T: Send>(is_heavy: bool, work: impl FnOnce() -> T + Send) -> T {
-    let (mut work, mut result) = (Some(work), None);
+    let mut work = Some(work);
+    let mut result = None;
     run_once(is_heavy, &mut || {
         if let Some(work) = work.take() {
             result = Some(work());
@@ -52,7 +53,7 @@ fn run_once(is_heavy: bool, work: &mut (dyn FnMut() + Send)) {
     }
 }
 
-/// As [`run_in_place`], but no more heavy work runs at a time than of one kind in the pool. The limits on requests bound those that wait.
+/// Like [`run_in_place`], but heavy work is limited to the concurrency of one queue of the pool. The request limits bound the number of waiters.
 pub async fn run_in_place_limited<T: Send>(is_heavy: bool, work: impl FnOnce() -> T + Send) -> T {
     let _permit = if is_heavy {
         Box::pin(PERMITS.acquire()).await.ok()

@@ -41,7 +41,7 @@ struct CpuPoolState {
     threads: usize,
 }
 
-/// Cancels a job when it is dropped.
+/// Removes a job from its queue on drop, unless the job has started.
 struct QueuedJobGuard<'p> {
     pool: &'p CpuPool,
     queue_id: CpuQueueId,
@@ -58,7 +58,7 @@ impl Drop for QueuedJobGuard<'_> {
 }
 
 impl CpuPool {
-    /// `width`: threads that one kind of work may occupy. `limit`: jobs that may wait in one queue.
+    /// Creates a pool of `threads_per_queue + 1` threads, which start with the first job. `max_queued_jobs` applies to each queue.
     pub(super) fn new(
         threads_per_queue: usize,
         max_queued_jobs: usize,
@@ -120,7 +120,7 @@ impl CpuPool {
         let guard = self.submit(queue_id, job)?;
         let panicked = |_| Failure::Internal("a job in the CPU pool panicked".to_owned());
         let (waited, output) = receiver.await.map_err(panicked)?;
-        // Nothing to cancel, and the thread that has just finished is about to take the lock.
+        // The job has finished, so skip the cancellation: it would contend with the worker for the lock.
         std::mem::forget(guard);
         self.wait_time.record(waited);
         Ok(output)
@@ -138,11 +138,13 @@ impl CpuPool {
             self.rejected.increment(1);
             return Err(QUEUE_FULL);
         };
+
         let guard = QueuedJobGuard {
             pool: self,
             queue_id,
             job_id,
         };
+
         let mut state = self.state();
         self.start_threads(&mut state)?;
         let can_start = state.queues.can_start();
@@ -153,7 +155,7 @@ impl CpuPool {
         Ok(guard)
     }
 
-    /// Starts the threads that are missing. Fails only if there is none at all.
+    /// Starts any missing threads. Fails only if the pool has no thread at all.
     fn start_threads(self: &Arc<Self>, state: &mut CpuPoolState) -> Result<(), Failure> {
         while state.threads < self.max_threads {
             let pool = Arc::clone(self);
@@ -182,7 +184,7 @@ impl CpuPool {
             drop(state);
             self.queued.decrement(1);
             self.running.increment(1);
-            // The requester sees its channel closed.
+            // If the job panics, the submitter sees its channel closed.
             drop(catch_unwind(AssertUnwindSafe(job)));
             self.running.decrement(1);
             state = self.state();

@@ -1,4 +1,4 @@
-//! The pool's queues, and which job runs next.
+//! The pool's queues, and the scheduler that selects the next job.
 
 use std::{
     any::TypeId,
@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A queue whose oldest job has waited this long is full: a new job would only end at its request's deadline.
+/// A queue counts as full once its oldest job has waited this long: a new job would only reach its request's deadline.
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(30);
 
 pub(super) type CpuJob = Box<dyn FnOnce() + Send>;
@@ -19,7 +19,7 @@ pub(super) enum CpuJobClass {
     Background,
 }
 
-/// Names a queue.
+/// Identifies a queue by the call site's closure type and the job class.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct CpuQueueId {
     pub(super) closure: TypeId,
@@ -28,7 +28,7 @@ pub(super) struct CpuQueueId {
 
 struct CpuJobQueue {
     id: CpuQueueId,
-    /// By ticket, so the oldest is first.
+    /// Waiting jobs with the time at which they were queued. Keyed by job ID, so the oldest is first.
     jobs: BTreeMap<u64, (Instant, CpuJob)>,
     running: usize,
 }
@@ -43,11 +43,11 @@ impl CpuJobQueue {
 }
 
 pub(super) struct CpuScheduler {
-    /// The one that has waited longest for its turn is first. There are no more than places in the code that submit work.
+    /// In round-robin order: the queue that has waited longest is first. The number of call sites that submit work bounds the length.
     queues: VecDeque<CpuJobQueue>,
-    /// Jobs of one queue, and long jobs of all queues, that may run at a time.
+    /// Concurrency limit for the jobs of one queue, and for the long jobs of all queues together.
     threads_per_queue: usize,
-    /// Jobs that may wait in one queue.
+    /// Maximum number of waiting jobs per queue.
     max_queued_jobs: usize,
     running_long: usize,
     last_job_id: u64,
@@ -68,7 +68,7 @@ impl CpuScheduler {
         self.queues.iter_mut().find(|queue| queue.id == queue_id)
     }
 
-    /// Returns the job's ticket, or the job if its queue is full.
+    /// Queues a job and returns its ID, or returns the job if its queue is full.
     pub(super) fn push(
         &mut self,
         queue_id: CpuQueueId,
@@ -76,7 +76,8 @@ impl CpuScheduler {
         now: Instant,
     ) -> Result<u64, CpuJob> {
         self.last_job_id += 1;
-        let (job_id, max_queued_jobs) = (self.last_job_id, self.max_queued_jobs);
+        let job_id = self.last_job_id;
+        let max_queued_jobs = self.max_queued_jobs;
         match self.queue(queue_id) {
             Some(queue) if queue.is_full(max_queued_jobs, now) => {
                 return Err(job);
@@ -115,10 +116,11 @@ impl CpuScheduler {
         self.next_queue().is_some()
     }
 
-    /// The next job. It counts as running until [`Self::finish`].
+    /// Dequeues the next job. It counts as running until [`Self::finish`].
     pub(super) fn start_next(&mut self) -> Option<(CpuQueueId, CpuJob)> {
         let mut queue = self.queues.remove(self.next_queue()?)?;
-        let (queue_id, (_, (_, job))) = (queue.id, queue.jobs.pop_first()?);
+        let queue_id = queue.id;
+        let (_job_id, (_queued_at, job)) = queue.jobs.pop_first()?;
         queue.running += 1;
         self.running_long += usize::from(queue_id.class != CpuJobClass::Short);
         self.queues.push_back(queue);

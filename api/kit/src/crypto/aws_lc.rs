@@ -1,4 +1,4 @@
-//! The backend of the `fips` build.
+//! The cryptographic backend of the `fips` build: AWS-LC.
 
 use aws_lc_rs::{digest as hash, hmac};
 use sha3::{Digest as _, Sha3_224};
@@ -45,14 +45,14 @@ fn to_array(sha256: &[u8]) -> [u8; 32] {
     out
 }
 
-/// The hash of `input` by the algorithm that Vault names so; `None`: there is none.
+/// Hashes `input`. `algorithm` is Vault's name, such as `sha2-256`. Returns `None` for an unknown name.
 pub(crate) fn digest(algorithm: &str, input: &[u8]) -> Option<Vec<u8>> {
     let algorithm = match algorithm {
         "sha2-224" => &hash::SHA224,
         "sha2-256" => &hash::SHA256,
         "sha2-384" => &hash::SHA384,
         "sha2-512" => &hash::SHA512,
-        // aws-lc-rs has no binding for it.
+        // aws-lc-rs has no binding for SHA3-224.
         "sha3-224" => return Some(Sha3_224::digest(input).to_vec()),
         "sha3-256" => &hash::SHA3_256,
         "sha3-384" => &hash::SHA3_384,

@@ -1,7 +1,6 @@
 //! Hashes, HMAC and random numbers: from RustCrypto and the kernel, or in the `fips` build from AWS-LC's FIPS module.
 //!
-//! Both backends have the same interface and give the same bytes. Tests compile both, in either build. What does not go through this
-//! module or `aws-lc-rs` belongs in [`crate::fips::outside_module`].
+//! Both backends have the same interface and produce the same output. Tests compile both, in either build. Cryptography that uses neither this module nor `aws-lc-rs` must be listed in [`crate::fips::outside_module`].
 
 #[cfg(any(test, feature = "fips"))]
 mod aws_lc;
@@ -38,14 +37,14 @@ impl Sha256 {
         self.0.update(data.as_ref());
     }
 
-    /// Adds `data`, in a chain of calls.
+    /// Adds `data` and returns the hasher, for chaining.
     #[must_use]
     pub fn chain_update(mut self, data: impl AsRef<[u8]>) -> Self {
         self.update(data);
         self
     }
 
-    /// The hash of all that was added.
+    /// Returns the hash of all added data.
     #[must_use]
     pub fn finalize(self) -> [u8; 32] {
         self.0.finalize()
@@ -63,7 +62,7 @@ impl Default for Sha256 {
 pub struct HmacSha256(backend::HmacSha256);
 
 impl HmacSha256 {
-    /// A key of any length.
+    /// Creates a key. `key` may have any length.
     #[must_use]
     pub fn new(key: &[u8]) -> Self {
         Self(backend::HmacSha256::new(key))

@@ -1,4 +1,4 @@
-//! The backend of the default build.
+//! The cryptographic backend of the default build: RustCrypto and the kernel's random number generator.
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use sha2::{Digest as _, Sha224, Sha384, Sha512};
@@ -41,7 +41,7 @@ impl HmacSha256 {
     }
 }
 
-/// The hash of `input` by the algorithm that Vault names so; `None`: there is none.
+/// Hashes `input`. `algorithm` is Vault's name, such as `sha2-256`. Returns `None` for an unknown name.
 pub(crate) fn digest(algorithm: &str, input: &[u8]) -> Option<Vec<u8>> {
     Some(match algorithm {
         "sha2-224" => Sha224::digest(input).to_vec(),

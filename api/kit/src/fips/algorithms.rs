@@ -15,7 +15,7 @@ const fn row(
     }
 }
 
-/// The default build has no module.
+/// Algorithms that run outside the FIPS module only because the default build has none.
 #[rustfmt::skip]
 pub(super) const DEFAULT_BUILD: &[NonFipsAlgorithm] = &[
     row("AES-256-GCM", &[],

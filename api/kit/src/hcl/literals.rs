@@ -9,7 +9,7 @@ pub(super) fn json_number(text: &str) -> Option<Number> {
     serde_json::from_str(text).ok()
 }
 
-/// A hexadecimal (`0x1f`) or octal (`017`) integer.
+/// Parses a hexadecimal (`0x1f`) or octal (`017`) integer.
 pub(super) fn parse_hex_or_octal(text: &str) -> Option<Number> {
     let unsigned = text.strip_prefix('-').unwrap_or(text);
     let digits = unsigned.strip_prefix('0')?;
@@ -22,18 +22,26 @@ pub(super) fn parse_hex_or_octal(text: &str) -> Option<Number> {
 }
 
 fn parse_radix(digits: &str, radix: u32) -> Option<u64> {
-    // `from_str_radix` would take a sign.
-    let has_only_digits = digits.chars().all(|digit| digit.is_digit(radix));
-    u64::from_str_radix(digits, radix)
-        .ok()
-        .filter(|_| has_only_digits)
+    // `from_str_radix` would accept a sign.
+    if !digits.chars().all(|digit| digit.is_digit(radix)) {
+        return None;
+    }
+    u64::from_str_radix(digits, radix).ok()
 }
 
-/// Decodes what is between two quotes, with the escape sequences of JSON and of Go. `true`: it is valid in JSON.
-pub(super) fn unescape(quoted: &str) -> Option<(Zeroizing<String>, bool)> {
+/// A decoded string literal.
+pub(super) struct Unescaped {
+    pub(super) text: Zeroizing<String>,
+    /// Whether the literal is also valid in JSON.
+    pub(super) is_json: bool,
+}
+
+/// Decodes the text between two quotes, with the escape sequences of JSON and of Go.
+pub(super) fn unescape(quoted: &str) -> Option<Unescaped> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(quoted.len()));
     let mut is_json = !quoted.bytes().any(|byte| byte < b' ');
     let mut rest = quoted;
+
     while let Some((plain, escape)) = rest.split_once('\\') {
         bytes.extend_from_slice(plain.as_bytes());
         let kind;
@@ -41,7 +49,10 @@ pub(super) fn unescape(quoted: &str) -> Option<(Zeroizing<String>, bool)> {
         is_json &= "\"\\/bfnrtu".contains(kind);
         match kind {
             "u" | "U" => {
-                let character = take_code_point(&mut rest, kind == "U")?;
+                let character = match kind {
+                    "U" => char::from_u32(take_digits(&mut rest, 8, 16)?)?,
+                    _ => take_utf16_escape(&mut rest)?,
+                };
                 bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
             }
             "x" => bytes.push(take_digits(&mut rest, 2, 16)?.try_into().ok()?),
@@ -52,9 +63,13 @@ pub(super) fn unescape(quoted: &str) -> Option<(Zeroizing<String>, bool)> {
             _ => bytes.push(escaped_byte(kind)?),
         }
     }
+
     bytes.extend_from_slice(rest.as_bytes());
     let text = str::from_utf8(&bytes).ok()?.to_owned();
-    Some((Zeroizing::new(text), is_json))
+    Some(Unescaped {
+        text: Zeroizing::new(text),
+        is_json,
+    })
 }
 
 fn escaped_byte(kind: &str) -> Option<u8> {
@@ -73,11 +88,8 @@ fn escaped_byte(kind: &str) -> Option<u8> {
     })
 }
 
-/// After `\u`, which may begin a surrogate pair, or after `\U`.
-fn take_code_point(rest: &mut &str, is_long: bool) -> Option<char> {
-    if is_long {
-        return char::from_u32(take_digits(rest, 8, 16)?);
-    }
+/// Consumes the four digits after `\u`, and a second `\u` escape if they begin a surrogate pair.
+fn take_utf16_escape(rest: &mut &str) -> Option<char> {
     let first = take_digits(rest, 4, 16)?;
     char::from_u32(first).or_else(|| {
         *rest = rest.strip_prefix("\\u")?;
@@ -87,14 +99,14 @@ fn take_code_point(rest: &mut &str, is_long: bool) -> Option<char> {
     })
 }
 
-/// Takes exactly `count` digits.
+/// Consumes exactly `count` digits.
 fn take_digits(rest: &mut &str, count: usize, radix: u32) -> Option<u32> {
     let (digits, after) = rest.split_at_checked(count)?;
     *rest = after;
     parse_radix(digits, radix)?.try_into().ok()
 }
 
-/// The heredoc at the start of `text`, and its length up to the end of the closing marker.
+/// Parses the heredoc at the start of `text`. Returns its content, and its length in bytes up to the end of the closing marker.
 pub(super) fn parse_heredoc(text: &str) -> Result<(Zeroizing<String>, usize), &'static str> {
     let malformed = "a heredoc must begin with `<<MARKER` and a line break";
     let (opening, content) = text.split_once('\n').ok_or(malformed)?;
@@ -105,6 +117,7 @@ pub(super) fn parse_heredoc(text: &str) -> Result<(Zeroizing<String>, usize), &'
     if marker.is_empty() || !marker.chars().all(is_in_marker) {
         return Err(malformed);
     }
+
     let mut len = 0;
     for line in content.split_inclusive('\n') {
         let after = line.trim_start_matches([' ', '\t']).strip_prefix(marker);
@@ -128,7 +141,7 @@ fn may_follow_marker(rest: &str) -> bool {
         || rest.starts_with("/*")
 }
 
-/// Removes the indentation that all lines have in common, empty ones aside.
+/// Removes the indentation that all non-empty lines have in common.
 fn without_indentation(body: &str) -> Zeroizing<String> {
     let indentation = |line: &str| line.chars().take_while(|c| c.is_whitespace()).count();
     let lines = body.lines().filter(|line| !line.is_empty());

@@ -1,10 +1,10 @@
 //! The parser for HCL version 1 and its JSON form.
 //!
-//! In: a text and its dialect. Out: a tree with the position of every name and value, and numbers as they were written.
+//! Input: a text and its dialect. Output: a tree with the position of every name and value. Numbers keep their source form.
 //!
 //! Invariants
-//! - Any text gives a tree or an error. Depth is bounded, and time grows with the length only.
-//! - Values are wiped on drop, and an error about a configuration quotes none of its text: it may hold a PIN.
+//! - Every input yields a tree or an error. Depth is bounded, and time depends only on the input's length.
+//! - Values are wiped on drop. An error in a configuration quotes none of its text, which may hold a PIN.
 
 use zeroize::Zeroizing;
 
@@ -15,41 +15,41 @@ pub use crate::compat::hcl_syntax::*;
 
 const MAX_DEPTH: usize = 32;
 
-/// What a text is for.
+/// The kind of document, which determines the accepted syntax.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HclDialect {
     /// ACL and password policies.
     Policy,
     /// Server configurations. They may also have line breaks in quoted strings and parentheses around values, as in HCL 2.
-    /// Whatever begins with a digit is a number, which the setting then checks.
+    /// Any token that begins with a digit is parsed as a number, which the setting then validates.
     Configuration,
 }
 
-/// A place in a text.
+/// A position in the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HclPosition {
     /// The first line is 1.
     pub line: u32,
-    /// In characters; the first is 1.
+    /// Counted in characters. The first column is 1.
     pub column: u32,
 }
 
 /// Why a text cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyntaxError {
-    /// Where.
+    /// The position of the error.
     pub at: HclPosition,
-    /// What is wrong.
+    /// The error message.
     pub what: String,
 }
 
-/// A parsed text.
+/// A parsed document.
 pub struct HclDocument {
-    /// Its top level.
+    /// The top-level entries.
     pub entries: Vec<HclEntry>,
-    /// It is one object in braces.
+    /// Whether the document is a single object in braces.
     pub is_json: bool,
-    /// It has a heredoc, or a string or number that is not JSON's. Feature level 1 has none of them in policies.
+    /// Whether the document has a heredoc, or a string or number that is not valid in JSON. Feature level 1 allows none of these in policies.
     pub(super) has_hcl_literals: bool,
 }
 
@@ -57,29 +57,29 @@ pub struct HclDocument {
 pub struct HclEntry {
     /// The name or label.
     pub name: String,
-    /// Of the name.
+    /// The position of the name.
     pub at: HclPosition,
-    /// It is written with `=` or `:`.
+    /// Whether the entry is written with `=` or `:`.
     pub is_attribute: bool,
-    /// Its value. That of a block has the position of the name.
+    /// The value. A block has the position of its name.
     pub node: HclSyntaxNode,
 }
 
 /// A value and its position.
 pub struct HclSyntaxNode {
-    /// Of its first character.
+    /// The position of the value's first character.
     pub at: HclPosition,
     /// The value.
     pub value: HclValue,
 }
 
-/// What a name can stand for.
+/// A value in the syntax tree.
 pub enum HclValue {
     /// `null`
     Null,
     /// `true` or `false`
     Bool(bool),
-    /// As it was written.
+    /// A number in its source form.
     Number(Zeroizing<String>),
     /// A quoted string or a heredoc, decoded.
     Text(Zeroizing<String>),
@@ -89,14 +89,14 @@ pub enum HclValue {
     Block(Vec<HclEntry>),
 }
 
-/// A name, value, comment or punctuation mark, as it was written.
+/// A name, value, comment or punctuation mark in its source form.
 #[derive(Clone, Copy)]
 pub struct HclToken<'t> {
-    /// A slice of the text.
+    /// The token's slice of the input.
     pub text: &'t str,
     /// Line breaks between the previous token and this one.
     pub breaks_before: usize,
-    /// It is the name of an entry.
+    /// Whether the token is the name of an entry.
     pub begins_entry: bool,
 }
 
@@ -105,7 +105,7 @@ pub fn parse(text: &str, dialect: HclDialect) -> Result<HclDocument, SyntaxError
     HclParser::new(text, dialect, None).parse_document()
 }
 
-/// Everything but the white space of a valid `text`, for a formatter.
+/// Returns every token of a valid `text`, including comments, for a formatter.
 pub fn tokens(text: &str, dialect: HclDialect) -> Result<Vec<HclToken<'_>>, SyntaxError> {
     let mut parser = HclParser::new(text, dialect, Some(Vec::new()));
     parser.parse_document()?;
@@ -117,7 +117,7 @@ struct HclParser<'t> {
     position: HclPosition,
     is_configuration: bool,
     has_hcl_literals: bool,
-    /// `None`: they are not collected.
+    /// `None` if tokens are not collected.
     tokens: Option<Vec<HclToken<'t>>>,
     /// Line breaks since the last token.
     line_breaks: usize,
@@ -173,7 +173,7 @@ impl<'t> HclParser<'t> {
         self.rest.chars().next()
     }
 
-    /// The longest prefix whose characters are all `wanted`.
+    /// Returns the longest prefix of the remaining input whose characters all match `predicate`.
     fn peek_while(&self, predicate: impl Fn(char) -> bool) -> &'t str {
         let mut parts = self.rest.split(|character| !predicate(character));
         parts.next().unwrap_or_default()
@@ -205,7 +205,7 @@ impl<'t> HclParser<'t> {
         text
     }
 
-    /// White space and comments.
+    /// Skips white space and comments.
     fn skip_trivia(&mut self) -> Result<(), SyntaxError> {
         loop {
             let space = self.advance(self.peek_while(char::is_whitespace).len());
@@ -222,7 +222,7 @@ impl<'t> HclParser<'t> {
         }
     }
 
-    /// Up to the end of the block or of the text.
+    /// Parses entries up to the end of the block or of the input.
     fn parse_entries(&mut self, depth: usize) -> Result<Vec<HclEntry>, SyntaxError> {
         let mut entries = Vec::new();
         loop {
@@ -238,10 +238,12 @@ impl<'t> HclParser<'t> {
     }
 
     fn parse_entry(&mut self, depth: usize) -> Result<HclEntry, SyntaxError> {
-        let (position, name) = (self.position, self.parse_name()?);
+        let position = self.position;
+        let name = self.parse_name()?;
         if let Some(token) = self.tokens.as_mut().and_then(|tokens| tokens.last_mut()) {
             token.begins_entry = true;
         }
+
         let mut labels = Vec::new();
         let mut entries = loop {
             self.skip_trivia()?;
@@ -272,6 +274,8 @@ impl<'t> HclParser<'t> {
                 }
             }
         };
+
+        // Nest the block inside its labels, innermost first.
         let block = |name, position, entries| HclEntry {
             name,
             at: position,
@@ -356,7 +360,7 @@ impl<'t> HclParser<'t> {
         ))
     }
 
-    /// At `(`.
+    /// Parses a value in parentheses. The input must be at `(`.
     fn parse_parenthesized(&mut self, depth: usize) -> Result<HclSyntaxNode, SyntaxError> {
         if depth >= MAX_DEPTH {
             return Err(self.error("parentheses are nested too deeply"));
@@ -372,7 +376,7 @@ impl<'t> HclParser<'t> {
         Ok(node)
     }
 
-    /// At `{`.
+    /// Parses a block. The input must be at `{`.
     fn parse_block(&mut self, depth: usize) -> Result<Vec<HclEntry>, SyntaxError> {
         if depth >= MAX_DEPTH {
             return Err(self.error("blocks are nested too deeply"));
@@ -391,7 +395,7 @@ impl<'t> HclParser<'t> {
         Ok(entries)
     }
 
-    /// At `[`.
+    /// Parses a list. The input must be at `[`.
     fn parse_list(&mut self, depth: usize) -> Result<Vec<HclSyntaxNode>, SyntaxError> {
         if depth >= MAX_DEPTH {
             return Err(self.error("lists are nested too deeply"));
@@ -414,7 +418,7 @@ impl<'t> HclParser<'t> {
         }
     }
 
-    /// At `"`.
+    /// Parses a quoted string. The input must be at `"`.
     fn parse_quoted(&mut self) -> Result<Zeroizing<String>, SyntaxError> {
         let mut is_escaped = false;
         let end = self.rest.char_indices().skip(1).find(|(_, character)| {
@@ -426,15 +430,16 @@ impl<'t> HclParser<'t> {
         let Some((end, '"')) = end else {
             return Err(self.error("literal not terminated"));
         };
+
         let decoded = literals::unescape(self.rest.get(1..end).unwrap_or_default());
-        let (text, is_json) =
+        let literals::Unescaped { text, is_json } =
             decoded.ok_or_else(|| self.error("a string has an invalid escape sequence"))?;
         self.has_hcl_literals |= !is_json;
         self.take_token(end + 1);
         Ok(text)
     }
 
-    /// At `<`.
+    /// Parses a heredoc. The input must be at `<`.
     fn parse_heredoc(&mut self) -> Result<Zeroizing<String>, SyntaxError> {
         let (text, len) =
             literals::parse_heredoc(self.rest).map_err(|message| self.error(message))?;

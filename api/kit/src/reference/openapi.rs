@@ -1,4 +1,4 @@
-//! The OpenAPI document of endpoint tables.
+//! Generates the OpenAPI document from endpoint tables.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +7,13 @@ use serde_json::{Map, Value, json};
 use super::{properties, request_schema, response_schema};
 use crate::{AuthRequirement, Operation, Row};
 
-/// The OpenAPI document of rows, each with the path of its mount (`""` or `kv/`) and its tag.
+/// Generates the OpenAPI document. Each row comes with the path of its mount (such as `""` or `kv/`) and its OpenAPI tag.
 pub fn openapi<'r>(rows: impl Iterator<Item = (String, &'r str, &'r Row)>) -> Value {
     let mut paths = Map::new();
     let mut id_counts = BTreeMap::new();
     for (mount, tag, row) in rows.filter(|(_, _, row)| row.listed) {
         let path = row.pattern.replace("{*", "{").replace("{+", "{");
-        // As in Vault a listing has a path of its own, with a slash.
+        // As in Vault, a list operation has its own path, with a trailing slash.
         let (method, slash) = match row.operation {
             Operation::Read => ("get", ""),
             Operation::List if path.ends_with('/') => ("get", ""),
@@ -22,11 +22,12 @@ pub fn openapi<'r>(rows: impl Iterator<Item = (String, &'r str, &'r Row)>) -> Va
             Operation::Patch => ("patch", ""),
             Operation::Delete => ("delete", ""),
         };
+
         let path = format!("{mount}{path}");
         let entry = paths.entry(format!("/{path}{slash}"));
         if let Some(operations) = entry.or_insert_with(|| json!({})).as_object_mut() {
             let id = operation_id(&mount, row);
-            // Paths that differ only in punctuation.
+            // Paths that differ only in punctuation have the same ID, so duplicates are numbered.
             let count: &mut usize = id_counts.entry(id.clone()).or_default();
             *count += 1;
             let id = if *count == 1 {
@@ -37,6 +38,7 @@ pub fn openapi<'r>(rows: impl Iterator<Item = (String, &'r str, &'r Row)>) -> Va
             operations.insert(method.to_owned(), operation_object(&path, id, tag, row));
         }
     }
+
     let info = json!({
         "title": "Strongroom HTTP API",
         "description": "The HTTP API of Strongroom. Every path is below `/v1/`.",
@@ -46,7 +48,7 @@ pub fn openapi<'r>(rows: impl Iterator<Item = (String, &'r str, &'r Row)>) -> Va
     json!({ "openapi": "3.0.2", "info": info, "paths": paths })
 }
 
-/// `pki-write-roles-by-name` for a write to `roles/{name}` on the mount `pki/` or `{pki_mount_path}/`.
+/// Builds an operation ID, such as `pki-write-roles-by-name` for a write to `roles/{name}` on the mount `pki/` or `{pki_mount_path}/`.
 fn operation_id(mount: &str, row: &Row) -> String {
     let mount = mount.replace("_mount_path}", "");
     let pattern = row.pattern.replace('{', "-by-");
@@ -57,16 +59,18 @@ fn operation_id(mount: &str, row: &Row) -> String {
 }
 
 fn operation_object(path: &str, id: String, tag: &str, row: &Row) -> Value {
-    let (request, response) = (request_schema(row), (row.answer)());
+    let request = request_schema(row);
+    let response = (row.answer)();
     let has_body = row.operation.has_body();
     let in_path = |name: &str| path.contains(&format!("{{{name}}}"));
-    let path_parameters = path.split(['{', '}']).skip(1).step_by(2);
-    let path_parameters = path_parameters.map(|name| {
+
+    let path_names = path.split(['{', '}']).skip(1).step_by(2);
+    let path_parameters = path_names.map(|name| {
         let declared = properties(&request).find(|(field, _)| *field == name);
-        let declared = declared.and_then(|(_, schema)| schema.as_object());
-        let declared = declared.into_iter().flatten();
-        let mut schema: Map<_, _> = declared
-            .filter(|(keyword, _)| matches!(keyword.as_str(), "description" | "enum"))
+        let keywords = declared.and_then(|(_, schema)| schema.as_object());
+        let mut schema: Map<_, _> = keywords
+            .into_iter()
+            .flatten()
             .map(|(keyword, value)| (keyword.clone(), value.clone()))
             .collect();
         schema.insert("type".to_owned(), "string".into());
@@ -74,6 +78,8 @@ fn operation_object(path: &str, id: String, tag: &str, row: &Row) -> Value {
         schema.entry("description").or_insert(fallback.into());
         json!({ "name": name, "in": "path", "required": true, "schema": schema })
     });
+
+    // The remaining fields are in the body if the operation has one, and otherwise in the query.
     let other_fields = properties(&request).filter(|(name, _)| !in_path(name));
     let (body_fields, query_parameters): (Vec<_>, Vec<_>) = other_fields.partition(|_| has_body);
     let query_parameters = query_parameters
@@ -86,6 +92,7 @@ fn operation_object(path: &str, id: String, tag: &str, row: &Row) -> Value {
             json!({ "name": "list", "in": "query", "required": true, "schema": list_schema }),
         );
     }
+
     let content = |schema: Value| json!({ "application/json": { "schema": schema } });
     let mut operation = Map::new();
     let mut put = |name: &str, value: Value| operation.insert(name.to_owned(), value);
@@ -102,6 +109,7 @@ fn operation_object(path: &str, id: String, tag: &str, row: &Row) -> Value {
     if row.auth == AuthRequirement::Sudo {
         put("x-vault-sudo", true.into());
     }
+
     if !body_fields.is_empty() {
         let fields: Map<_, _> = body_fields
             .into_iter()
@@ -115,7 +123,9 @@ fn operation_object(path: &str, id: String, tag: &str, row: &Row) -> Value {
             .cloned()
             .collect();
         let mut schema = json!({ "type": "object", "properties": fields });
-        if let Some(schema) = schema.as_object_mut().filter(|_| !required.is_empty()) {
+        if !required.is_empty()
+            && let Some(schema) = schema.as_object_mut()
+        {
             schema.insert("required".to_owned(), required.into());
         }
         put(
@@ -123,6 +133,7 @@ fn operation_object(path: &str, id: String, tag: &str, row: &Row) -> Value {
             json!({ "required": true, "content": content(schema) }),
         );
     }
+
     let is_empty_response = response.get("type").is_some_and(|kind| kind == "null");
     let responses = if is_empty_response {
         json!({ "204": { "description": "empty body" } })

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::duration;
 
-/// Clients send a duration as a string or a number, and receive a number of seconds.
+/// Whether a schema describes a request or a response. Clients send a duration as a string or a number, and receive a number of seconds.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SchemaDirection {
     Request,
@@ -18,10 +18,12 @@ pub(super) fn to_openapi_schema(schema: &Value, direction: SchemaDirection) -> V
     let Some(schema) = schema.as_object() else {
         return json!({});
     };
+
     let mut schema = schema.clone();
     for keyword in ["$schema", "$defs", "$ref", "title", "propertyNames"] {
         schema.remove(keyword);
     }
+
     flatten_alternatives(&mut schema, direction);
     flatten_type_array(&mut schema);
     convert_children(&mut schema, direction);
@@ -31,6 +33,7 @@ pub(super) fn to_openapi_schema(schema: &Value, direction: SchemaDirection) -> V
     if let Some(Value::String(description)) = schema.get_mut("description") {
         *description = description.replace('\n', " ");
     }
+
     // Serde fills an omitted field with its type's empty value. The handler then chooses the default.
     if direction == SchemaDirection::Response || schema.get("default").is_some_and(is_empty) {
         schema.remove("default");
@@ -56,17 +59,18 @@ fn flatten_alternatives(schema: &mut Map<String, Value>, direction: SchemaDirect
         let Some(Value::Array(alternatives)) = schema.remove(keyword) else {
             continue;
         };
+
         let is_null =
             |alternative: &&Value| alternative.get("type").is_some_and(|kind| kind == "null");
-        let non_null = alternatives
+        let non_null: Vec<Value> = alternatives
             .iter()
-            .filter(|alternative| !is_null(alternative));
-        let non_null: Vec<Value> = non_null
+            .filter(|alternative| !is_null(alternative))
             .map(|alternative| to_openapi_schema(alternative, direction))
             .collect();
         if non_null.len() < alternatives.len() {
             schema.insert("nullable".to_owned(), true.into());
         }
+
         let constants = non_null
             .iter()
             .map(|alternative| alternative.get("enum")?.as_array());
@@ -111,7 +115,7 @@ fn convert_children(schema: &mut Map<String, Value>, direction: SchemaDirection)
             *property = to_openapi_schema(property, direction);
         }
     }
-    // Maps whose keys are numbers.
+    // Maps with numeric keys have `patternProperties`, which OpenAPI 3.0 lacks.
     if let Some(Value::Object(patterns)) = schema.remove("patternProperties") {
         let values = patterns.into_iter().next().map(|(_, values)| values);
         schema.extend(values.map(|values| ("additionalProperties".to_owned(), values)));
@@ -140,7 +144,7 @@ fn convert_format(schema: &mut Map<String, Value>, direction: SchemaDirection) {
     }
 }
 
-/// `24h` rather than `24h0m0s`.
+/// Formats a duration without zero units: `24h` rather than `24h0m0s`.
 fn format_duration(seconds: u64) -> String {
     let text = duration::format_go(Duration::from_secs(seconds));
     text.replace("m0s", "m").replace("h0m", "h")

@@ -1,20 +1,18 @@
-//! Pages that take several reads: of records, and of a tree of folders.
+//! Pagination that needs several reads: pages of records, and pages of a folder tree.
 
 use super::{Storable, Transaction};
 use crate::{Failure, Page};
 
-/// What is left to do in [`Transaction::tree_page`].
+/// An item on the work stack of [`Transaction::tree_page`].
 enum TreeWalkStep {
+    /// Adds this full name to the page.
     Name(String),
-    /// Lists `folder`, which is empty or ends with a slash, from behind the name `after`.
-    Folder {
-        folder: String,
-        after: String,
-    },
+    /// Lists the names after `after` in `folder`, which is empty or ends with a slash.
+    Folder { folder: String, after: String },
 }
 
 impl TreeWalkStep {
-    /// `None` if everything in `folder` sorts before the page.
+    /// Returns the step that lists `folder`, or `None` if everything in it sorts before the page.
     fn enter(folder: String, page: &Page) -> Option<Self> {
         let after = match page.after.strip_prefix(&folder) {
             Some(rest) => rest.split('/').next().unwrap_or_default().to_owned(),
@@ -58,6 +56,7 @@ impl Transaction<'_> {
             "" => String::new(),
             folder => format!("{folder}/"),
         };
+
         let mut names = Vec::new();
         let mut steps = Vec::from_iter(TreeWalkStep::enter(folder, page));
         while !page.is_full(names.len())
@@ -70,14 +69,17 @@ impl Transaction<'_> {
                     continue;
                 }
             };
+
             let limit = page.limit;
             let folder_page = Page { after, limit };
             let children = self.names_page::<T>(&folder, &folder_page).await?;
-            if let Some(last) = children
-                .last()
-                .filter(|_| folder_page.is_full(children.len()))
+
+            // The stack is processed in reverse: first the children in order, then the rest of the folder.
+            if folder_page.is_full(children.len())
+                && let Some(last) = children.last()
             {
-                let (folder, after) = (folder.clone(), last.clone());
+                let folder = folder.clone();
+                let after = last.clone();
                 steps.push(TreeWalkStep::Folder { folder, after });
             }
             for path in children.iter().rev().map(|name| format!("{folder}{name}")) {

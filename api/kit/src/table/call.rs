@@ -1,7 +1,6 @@
 //! Erases the types of handlers.
 //!
-//! There are hundreds of handlers, so each step is generic over as little as it can be: [`start`] is compiled for each handler,
-//! [`take`] for each request type, and [`erase_endpoint_handler`] for each response type.
+//! There are hundreds of handlers, so each step has as few type parameters as possible: [`start`] is compiled for each handler, [`decode_params`] for each request type, and [`erase_endpoint_handler`] for each response type.
 
 use std::{
     future::ready,
@@ -15,10 +14,9 @@ use crate::{
     fields::{RawField, is_large},
 };
 
-/// An `async fn(Cx<'_>, A) -> Result<R, Failure>`. The lifetime is a parameter so that its future may borrow what `Cx`
-/// borrows: nothing is cloned for a request.
+/// An `async fn(Cx<'_>, A) -> Result<R, Failure>`, where `A` is the parameter type and `R` the return type. The lifetime is a parameter so that the future can borrow from `Cx`, and nothing is cloned for a request.
 pub trait Handler<'a, E, A, R>: Send + Sync + 'static {
-    /// Calls it.
+    /// Calls the handler and returns its future.
     fn start(
         &self,
         cx: Cx<'a, E>,
@@ -40,17 +38,18 @@ where
     }
 }
 
-/// An operation in progress.
+/// The boxed future of a handler.
 pub type HandlerFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, Failure>> + Send + 'a>>;
 pub(super) type ErasedHandler<E, T> =
     Box<dyn for<'a> Fn(Cx<'a, E>, &[RawField<'a>]) -> HandlerFuture<'a, T> + Send + Sync>;
-/// As [`ErasedHandler`], and collects the names of the fields that the handler does not have.
+/// Like [`ErasedHandler`], and also collects the names of the fields that the handler does not know.
 type DecodingHandler<E, T> = Box<
     dyn for<'a> Fn(Cx<'a, E>, &[RawField<'a>], &mut Vec<String>) -> HandlerFuture<'a, T>
         + Send
         + Sync,
 >;
 
+/// Wraps `handler` in a function that first decodes its parameters.
 pub(super) fn start<E: Sync + 'static, A: Params, R: Send + 'static>(
     handler: impl for<'a> Handler<'a, E, A, R>,
 ) -> DecodingHandler<E, R> {
@@ -75,7 +74,7 @@ pub(super) fn failed_future<'a, T: Send + 'a>(failure: Failure) -> HandlerFuture
     Box::pin(ready(Err(failure)))
 }
 
-/// For the handler of a row: its reply becomes an answer, with a warning about unknown fields.
+/// Adapts an endpoint's handler: converts its return value into a [`Response`], and adds a warning about unknown fields.
 #[inline(never)]
 pub(super) fn erase_endpoint_handler<E: Sync + 'static, R: IntoResponse>(
     handler: DecodingHandler<E, R>,
@@ -118,15 +117,14 @@ fn warn_of_unknown_fields(
     Poll::Ready(response.map(|response| response.with_unknown_fields_warning(unknown_fields)))
 }
 
-/// For a handler whose result is not an answer. Unknown fields are ignored.
+/// Adapts a handler whose result is not a [`Response`]. Unknown fields are ignored.
 pub(super) fn ignore_unknown_fields<E: Sync + 'static, T: 'static>(
     handler: DecodingHandler<E, T>,
 ) -> ErasedHandler<E, T> {
     Box::new(move |cx, raw_fields| handler(cx, raw_fields, &mut Vec::new()))
 }
 
-/// As [`ignore_unknown_fields`], for a handler whose fields were stored with a token or a lease. It does not run if one of them is unknown: see
-/// [`record`](crate::record).
+/// Adapts a handler whose fields were stored with a token or a lease. The handler is not called if a field is unknown, for the reason given in [`record`](crate::record).
 pub(super) fn erase_stored_data_handler<E: Sync + 'static, A: Params, T: Send + 'static>(
     kind: &'static str,
     handler: impl for<'a> Handler<'a, E, A, T>,

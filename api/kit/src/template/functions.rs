@@ -22,7 +22,7 @@ pub(super) enum TemplateValue {
     Text(String),
     Number(i64),
     Bool(bool),
-    /// What the template is rendered for.
+    /// The struct of fields that the template is rendered with: the initial value of `.` and `$`.
     Fields,
 }
 
@@ -50,9 +50,9 @@ impl TemplateValue {
     /// `None` for values of different types.
     fn compare(&self, other: &Self) -> Option<Ordering> {
         match (self, other) {
-            (Self::Text(left), Self::Text(other)) => Some(left.cmp(other)),
-            (Self::Number(left), Self::Number(other)) => Some(left.cmp(other)),
-            (Self::Bool(left), Self::Bool(other)) => Some(left.cmp(other)),
+            (Self::Text(left), Self::Text(right)) => Some(left.cmp(right)),
+            (Self::Number(left), Self::Number(right)) => Some(left.cmp(right)),
+            (Self::Bool(left), Self::Bool(right)) => Some(left.cmp(right)),
             _ => None,
         }
     }
@@ -67,7 +67,7 @@ impl TemplateFunction {
         names.find(|candidate| *candidate == name).map(Self)
     }
 
-    /// Whether version 0.1.0 rejects a call whose first argument is this string literal.
+    /// Whether version 0.1.0 rejects a call of this function. `literal` is the first argument, if that is a string literal.
     pub(super) fn is_extended(self, literal: Option<&str>) -> bool {
         match (self.0, literal) {
             ("printf", Some(format)) => {
@@ -81,7 +81,7 @@ impl TemplateFunction {
         }
     }
 
-    /// Whether `argument` is the result, so that those after it are not evaluated.
+    /// Whether `argument` is the result of `and` or `or`, so that the remaining arguments are not evaluated.
     pub(super) fn short_circuits_on(self, argument: &TemplateValue) -> bool {
         self.0 == if argument.is_true() { "or" } else { "and" }
     }
@@ -96,6 +96,7 @@ impl TemplateFunction {
         if let Some(value) = self.apply_to_values(arguments) {
             return Ok(value);
         }
+
         let texts: Vec<_> = arguments
             .iter()
             .map(TemplateValue::to_text)
@@ -112,11 +113,12 @@ impl TemplateFunction {
                 .apply_to_strings(texts, now_ms)
                 .ok_or_else(invalid_arguments)?,
         };
+
         check_output_length(text.len())?;
         Ok(TemplateValue::Text(text))
     }
 
-    /// The functions for which the types of arguments or result matter.
+    /// Applies the functions for which the types of the arguments or the result matter. Returns `None` for other functions and for invalid arguments.
     fn apply_to_values(self, arguments: &[TemplateValue]) -> Option<TemplateValue> {
         Some(match (self.0, arguments) {
             ("and" | "or", [.., last]) => last.clone(),
@@ -152,7 +154,7 @@ impl TemplateFunction {
             ("base64", [text]) => BASE64.encode(text),
             ("lowercase", [text]) => text.fold_case(),
             ("uppercase", [text]) => text.to_uppercase(),
-            // Each could grow by the length of the other.
+            // Bounds the allocation: the result can be as long as the product of both lengths.
             ("replace", [old, new, text])
                 if text.len().saturating_mul(new.len()) <= MAX_OUTPUT_BYTES * 8 =>
             {
@@ -192,12 +194,15 @@ fn query_escaped(byte: u8) -> String {
     }
 }
 
-/// Concatenates, with a space between two values of which neither is a string.
+/// Go's `print`: concatenates the values, with a space between two neighbors if neither is a string.
 fn print(values: &[TemplateValue]) -> Option<String> {
-    let (mut output, mut follows_text) = (String::new(), true);
+    let mut output = String::new();
+    let mut follows_text = true;
     for value in values {
         let is_text = matches!(value, TemplateValue::Text(_));
-        output.extend((!is_text && !follows_text).then_some(' '));
+        if !is_text && !follows_text {
+            output.push(' ');
+        }
         output.push_str(&value.to_text().ok()?);
         check_output_length(output.len()).ok()?;
         follows_text = is_text;
@@ -205,9 +210,11 @@ fn print(values: &[TemplateValue]) -> Option<String> {
     Some(output)
 }
 
-/// The verbs `s`, `v`, `d`, `t`, `q`, `x` and `X`, with the flags `-` and `0`, a width and a precision.
+/// Go's `printf`, limited to the verbs `s`, `v`, `d`, `t`, `q`, `x` and `X`, the flags `-` and `0`, a width and a precision.
 fn printf(format: &str, values: &[TemplateValue]) -> Option<String> {
-    let (mut output, mut values, mut rest) = (String::new(), values.iter(), format);
+    let mut output = String::new();
+    let mut values = values.iter();
+    let mut rest = format;
     while let Some((text, directive)) = rest.split_once('%') {
         output.push_str(text);
         let verb_offset = directive
@@ -221,10 +228,15 @@ fn printf(format: &str, values: &[TemplateValue]) -> Option<String> {
         check_output_length(output.len()).ok()?;
         rest = after;
     }
+
     output.push_str(rest);
-    (values.next().is_none() && output.len() <= MAX_OUTPUT_BYTES).then_some(output)
+    if values.next().is_some() || output.len() > MAX_OUTPUT_BYTES {
+        return None;
+    }
+    Some(output)
 }
 
+/// Formats one value. `modifiers` is the text between `%` and the verb.
 fn format_verb(value: &TemplateValue, modifiers: &str, verb: &str) -> Option<String> {
     let size = |digits: &str| match digits {
         "" => Some(0),
@@ -235,7 +247,9 @@ fn format_verb(value: &TemplateValue, modifiers: &str, verb: &str) -> Option<Str
         None => (modifiers, None),
     };
     let digits = width.trim_start_matches(['-', '0']);
-    let (flags, width) = (width.strip_suffix(digits)?, size(digits)?);
+    let flags = width.strip_suffix(digits)?;
+    let width = size(digits)?;
+
     let min_digits = precision.unwrap_or_default();
     let text = value.to_text().ok()?;
     let truncated: String = text.chars().take(precision.unwrap_or(usize::MAX)).collect();
@@ -249,6 +263,7 @@ fn format_verb(value: &TemplateValue, modifiers: &str, verb: &str) -> Option<Str
         ("X", TemplateValue::Text(_)) => hex::encode_upper(truncated),
         _ => return None,
     };
+
     Some(if flags.contains('-') {
         format!("{text:<width$}")
     } else if flags.contains('0') {

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::Failure;
 
-/// Parentheses and conditions inside one another.
+/// Maximum nesting of parentheses and conditionals.
 const MAX_DEPTH: usize = 16;
 
 pub(super) fn parse_template(text: &str, fields: &[&str]) -> Result<UsernameTemplate, Failure> {
@@ -42,7 +42,7 @@ fn check_depth(depth: usize) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What follows a list of nodes. The rest of its action is still to be parsed.
+/// The token that ends a list of nodes. The rest of its action has not been parsed yet.
 #[derive(PartialEq, Eq)]
 enum TemplateTerminator {
     Eof,
@@ -50,10 +50,16 @@ enum TemplateTerminator {
     End,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BranchKeyword {
+    If,
+    With,
+}
+
 struct TemplateParser<'t> {
     rest: &'t str,
     fields: &'t [&'t str],
-    /// Those in scope.
+    /// The variables in scope.
     variables: Vec<String>,
     is_extended: bool,
 }
@@ -85,10 +91,15 @@ impl<'t> TemplateParser<'t> {
         self.peek_word() == keyword && self.eat(keyword)
     }
 
-    /// Consumes `if` or `with`, and returns whether it is `with`.
-    fn eat_branch_keyword(&mut self) -> Option<bool> {
-        let is_with = self.eat_keyword("with");
-        (is_with || self.eat_keyword("if")).then_some(is_with)
+    /// Consumes `if` or `with`, if one comes next.
+    fn eat_branch_keyword(&mut self) -> Option<BranchKeyword> {
+        if self.eat_keyword("with") {
+            Some(BranchKeyword::With)
+        } else if self.eat_keyword("if") {
+            Some(BranchKeyword::If)
+        } else {
+            None
+        }
     }
 
     fn close_action(&mut self) -> Result<(), Failure> {
@@ -109,21 +120,24 @@ impl<'t> TemplateParser<'t> {
         let mut nodes = Vec::new();
         while let Some((mut text, action)) = self.rest.split_once("{{") {
             self.rest = action;
+            // `{{- ` trims the white space before the action.
             if let Some(after) = action.strip_prefix('-')
                 && after.starts_with(char::is_whitespace)
             {
                 self.is_extended |= !after.starts_with(' ');
-                (text, self.rest) = (text.trim_end(), after);
+                text = text.trim_end();
+                self.rest = after;
             }
             nodes.push(TemplateNode::Text(text.to_owned()));
+
             if self.eat_keyword("else") {
                 return Ok((nodes, TemplateTerminator::Else));
             }
             if self.eat_keyword("end") {
                 return Ok((nodes, TemplateTerminator::End));
             }
-            if let Some(sets_dot) = self.eat_branch_keyword() {
-                nodes.push(self.parse_conditional(sets_dot, depth + 1)?);
+            if let Some(keyword) = self.eat_branch_keyword() {
+                nodes.push(self.parse_conditional(keyword, depth + 1)?);
             } else if self.eat("/*") {
                 self.is_extended = true;
                 self.take_until("*/", "unclosed comment")?;
@@ -132,38 +146,42 @@ impl<'t> TemplateParser<'t> {
             }
             self.close_action()?;
         }
+
         nodes.push(TemplateNode::Text(
             std::mem::take(&mut self.rest).to_owned(),
         ));
         Ok((nodes, TemplateTerminator::Eof))
     }
 
-    /// From after `if` or `with` up to and including the word `end`.
+    /// Parses from after `if` or `with` up to and including the keyword `end`.
     fn parse_conditional(
         &mut self,
-        mut sets_dot: bool,
+        mut keyword: BranchKeyword,
         depth: usize,
     ) -> Result<TemplateNode, Failure> {
         self.is_extended = true;
-        let (scope, mut branches) = (self.variables.len(), Vec::new());
+        let scope = self.variables.len();
+        let mut branches = Vec::new();
+
         let (otherwise, terminator) = loop {
             let condition = self.parse_pipeline(depth)?;
             self.close_action()?;
             let (body, terminator) = self.parse_nodes(depth)?;
             branches.push(TemplateBranch {
-                sets_dot,
+                sets_dot: keyword == BranchKeyword::With,
                 condition,
                 body,
             });
             if terminator != TemplateTerminator::Else {
                 break (Vec::new(), terminator);
             }
-            let Some(is_with) = self.eat_branch_keyword() else {
+            let Some(next_keyword) = self.eat_branch_keyword() else {
                 self.close_action()?;
                 break self.parse_nodes(depth)?;
             };
-            sets_dot = is_with;
+            keyword = next_keyword;
         };
+
         if terminator != TemplateTerminator::End {
             return Err(invalid("expected {{end}}"));
         }
@@ -182,6 +200,7 @@ impl<'t> TemplateParser<'t> {
         if !self.is_at_command_end() {
             return Err(invalid("can't give argument to non-function"));
         }
+
         let mut calls = Vec::new();
         while self.eat("|") {
             let call = self.parse_call(depth)?;
@@ -231,7 +250,7 @@ impl<'t> TemplateParser<'t> {
         self.rest.is_empty() || ends.iter().any(|end| self.rest.starts_with(end))
     }
 
-    /// A function with its arguments, if one comes next.
+    /// Parses a function with its arguments, if one comes next.
     fn parse_call(&mut self, depth: usize) -> Result<Option<TemplateCall>, Failure> {
         self.skip_spaces();
         let Some(function) = TemplateFunction::from_name(self.peek_word()) else {
@@ -273,14 +292,16 @@ impl<'t> TemplateParser<'t> {
                 text.to_owned(),
             )));
         }
+
         if self.rest.starts_with('"') {
-            // The escapes that operators use are JSON's too.
+            // The escape sequences that operators use are also valid in JSON.
             let mut values = serde_json::Deserializer::from_str(self.rest).into_iter::<String>();
             let text = values.next().and_then(Result::ok);
             let text = text.ok_or_else(|| invalid("invalid or unterminated quoted string"))?;
             self.rest = self.rest.get(values.byte_offset()..).unwrap_or_default();
             return Ok(TemplateOperand::Literal(TemplateValue::Text(text)));
         }
+
         if self.eat(ROOT) {
             self.is_extended = true;
             let name = [ROOT, self.take_word()].concat();
@@ -308,7 +329,7 @@ impl<'t> TemplateParser<'t> {
         }
     }
 
-    /// A number, a boolean, or a function without arguments.
+    /// Parses a number, a boolean, or a function without arguments.
     fn parse_word_operand(&mut self) -> Result<TemplateOperand, Failure> {
         let sign = if self.eat("-") { "-" } else { "" };
         let word = [sign, self.take_word()].concat();

@@ -4,21 +4,25 @@
 const MONTHS: [&str; 12] = [
     "January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November", "December",
 ];
-/// From 1970-01-01.
+/// Starts with the weekday of 1970-01-01.
 #[rustfmt::skip]
 const WEEKDAYS: [&str; 7] = ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
 
-/// The time `now_ms` after the Unix epoch.
+/// Formats `now_ms`, in milliseconds since the Unix epoch, with a Go `layout`.
 pub(super) fn format(layout: &str, now_ms: u64) -> String {
     let elements = layout_elements(now_ms / 1000);
-    let (mut output, mut rest) = (String::new(), layout);
+    let mut output = String::new();
+    let mut rest = layout;
     while let Some(first) = rest.chars().next() {
         let element = elements.iter().find_map(|(element, value)| {
             let after = rest.strip_prefix(element)?;
-            // "Month" is a word.
+            // `Jan` or `Mon` at the start of a longer word, such as "Month", is literal text.
             let is_word =
                 matches!(*element, "Jan" | "Mon") && after.starts_with(char::is_lowercase);
-            (!is_word).then(|| (value.clone(), element.len()))
+            if is_word {
+                return None;
+            }
+            Some((value.clone(), element.len()))
         });
         let (text, length) = element
             .or_else(|| format_fraction(rest, now_ms % 1000))
@@ -51,12 +55,21 @@ pub(super) fn is_extended(layout: &str) -> bool {
 /// Each element of a layout with its value. An element comes before those that are a prefix of it.
 #[rustfmt::skip]
 fn layout_elements(seconds: u64) -> Vec<(&'static str, String)> {
-    let (days, hour, minute, second) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    let days = seconds / 86_400;
+    let hour = seconds / 3600 % 24;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
+    let hour_12 = (hour + 11) % 12 + 1;
+    let meridiem = if hour < 12 { "AM" } else { "PM" };
+
     let (year, month, day) = civil_from_days(days);
     let day_of_year = (1..=days).take_while(|back| civil_from_days(days - back).0 == year).count() + 1;
-    let name = |names: &[&'static str], index: u64| usize::try_from(index).ok().and_then(|index| names.get(index).copied()).unwrap_or_default();
-    let (month_name, weekday) = (name(&MONTHS, month - 1), name(&WEEKDAYS, days % 7));
-    let (hour_12, meridiem) = ((hour + 11) % 12 + 1, if hour < 12 { "AM" } else { "PM" });
+    let name = |names: &[&'static str], index: u64| {
+        usize::try_from(index).ok().and_then(|index| names.get(index).copied()).unwrap_or_default()
+    };
+    let month_name = name(&MONTHS, month - 1);
+    let weekday = name(&WEEKDAYS, days % 7);
+
     let mut elements = vec![
         ("January", month_name.to_owned()), ("Jan", format!("{month_name:.3}")),
         ("Monday", weekday.to_owned()), ("Mon", format!("{weekday:.3}")),
@@ -74,7 +87,7 @@ fn layout_elements(seconds: u64) -> Vec<(&'static str, String)> {
     elements
 }
 
-/// For a layout that starts with `.000`, or with `.999`, which omits trailing zeros: the value, and the length of the element.
+/// Formats the fractional seconds if `layout` starts with `.000`, or with `.999`, which omits trailing zeros. Returns the text and the length of the layout element.
 fn format_fraction(layout: &str, millis: u64) -> Option<(String, usize)> {
     let (separator, rest) = layout.split_at_checked(1)?;
     let digits = rest
@@ -93,16 +106,24 @@ fn format_fraction(layout: &str, millis: u64) -> Option<(String, usize)> {
     Some((text.to_owned(), digits.len() + 1))
 }
 
-/// Year, month and day of the Gregorian calendar, so many days after 1970-01-01.
+/// Converts days since 1970-01-01 to the year, month and day of the Gregorian calendar.
 ///
 /// Source: Hinnant, "chrono-Compatible Low-Level Date Algorithms", `civil_from_days`.
 fn civil_from_days(days: u64) -> (u64, u64, u64) {
+    // An era is 400 years, counted from 0000-03-01. Years start in March, so a leap day comes last.
     let days = days + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    (year + era * 400 + u64::from(month <= 2), month, day)
+    let era = days / 146_097;
+    let day_of_era = days % 146_097;
+    let year_of_era =
+        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let months_since_march = (5 * day_of_year + 2) / 153;
+
+    let day = day_of_year - (153 * months_since_march + 2) / 5 + 1;
+    let month = if months_since_march < 10 {
+        months_since_march + 3
+    } else {
+        months_since_march - 9
+    };
+    (year_of_era + era * 400 + u64::from(month <= 2), month, day)
 }

@@ -1,4 +1,4 @@
-//! A server on this machine that answers as a test says: an identity provider, the Kubernetes API.
+//! A local mock HTTP server with scripted responses, to stand in for an identity provider or the Kubernetes API in tests.
 
 use std::{
     collections::BTreeMap,
@@ -15,44 +15,44 @@ use tokio::{
     task::JoinHandle,
 };
 
-/// A request as it came.
+/// A request that the mock server has received.
 #[derive(Clone, Debug, Default)]
 pub struct MockRequest {
-    /// As `GET /path?query`.
+    /// The request line without the HTTP version, such as `GET /path?query`.
     pub line: String,
-    /// Names in small letters.
+    /// The headers, with lower-case names.
     pub headers: BTreeMap<String, String>,
     /// The body.
     pub body: String,
 }
 
 impl MockRequest {
-    /// A header, or nothing.
+    /// Returns a header's value, or an empty string if it is absent.
     #[must_use]
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", String::as_str)
     }
 }
 
-/// An answer.
+/// A response for the mock server to send.
 #[derive(Clone, Debug)]
 pub struct MockResponse {
     /// HTTP status.
     pub status: u16,
-    /// For 3xx.
+    /// The `Location` header, for redirects.
     pub location: String,
     /// The body.
     pub body: Vec<u8>,
 }
 
 impl MockResponse {
-    /// An answer with `status`.
+    /// Creates a response with a text body.
     #[must_use]
     pub fn new(status: u16, body: impl ToString) -> Self {
         Self::bytes(status, body.to_string().into_bytes())
     }
 
-    /// The same for what is no text.
+    /// Creates a response with a binary body.
     #[must_use]
     pub fn bytes(status: u16, body: Vec<u8>) -> Self {
         Self {
@@ -65,9 +65,9 @@ impl MockResponse {
 
 type MockResponder = Arc<dyn Fn(&MockRequest) -> MockResponse + Send + Sync>;
 
-/// The server; it ends when this is dropped.
+/// A running mock server. It stops when it is dropped.
 pub struct MockHttpServer {
-    /// Without a slash at the end.
+    /// The base URL, without a trailing slash.
     pub url: String,
     requests: Arc<Mutex<Vec<MockRequest>>>,
     task: JoinHandle<()>,
@@ -80,22 +80,25 @@ impl Drop for MockHttpServer {
 }
 
 impl MockHttpServer {
-    /// Starts one on a free port.
+    /// Starts a server on a free loopback port.
     ///
     /// # Errors
-    /// There is none.
+    /// No port could be bound.
     pub async fn start(
         respond: impl Fn(&MockRequest) -> MockResponse + Send + Sync + 'static,
     ) -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("http://{}", listener.local_addr()?);
         let received = Arc::<Mutex<Vec<MockRequest>>>::default();
-        let (request_log, respond): (_, MockResponder) = (Arc::clone(&received), Arc::new(respond));
+        let request_log = Arc::clone(&received);
+        let respond: MockResponder = Arc::new(respond);
+
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (request_log, respond) = (Arc::clone(&request_log), Arc::clone(&respond));
+                let request_log = Arc::clone(&request_log);
+                let respond = Arc::clone(&respond);
                 tokio::spawn(async move {
-                    // Who hangs up has what it wanted.
+                    // A client that disconnects early is not an error.
                     let _ = serve_one_request(stream, |received| {
                         let mut request_log =
                             request_log.lock().unwrap_or_else(PoisonError::into_inner);
@@ -107,6 +110,7 @@ impl MockHttpServer {
                 });
             }
         });
+
         Ok(Self {
             url,
             requests: received,
@@ -114,7 +118,7 @@ impl MockHttpServer {
         })
     }
 
-    /// What it was asked so far.
+    /// Returns the requests received so far.
     #[must_use]
     pub fn requests(&self) -> Vec<MockRequest> {
         let requests = self.requests.lock();
@@ -122,10 +126,10 @@ impl MockHttpServer {
     }
 }
 
-/// Reads one request from `stream` and answers it.
+/// Reads one request from `stream` and sends the response.
 ///
 /// # Errors
-/// The connection ended.
+/// The connection was closed or failed.
 pub async fn serve_one_request(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     respond: impl FnOnce(&MockRequest) -> MockResponse,
@@ -138,6 +142,7 @@ pub async fn serve_one_request(
         .trim_end()
         .trim_end_matches(" HTTP/1.1")
         .to_owned();
+
     loop {
         let mut line = String::new();
         stream.read_line(&mut line).await?;
@@ -148,17 +153,20 @@ pub async fn serve_one_request(
             .headers
             .insert(name.to_ascii_lowercase(), value.trim().to_owned());
     }
+
     let length: u64 = request.header("content-length").parse().unwrap_or(0);
     let mut body = Vec::new();
     (&mut stream).take(length).read_to_end(&mut body).await?;
     request.body = String::from_utf8_lossy(&body).into_owned();
+
     let MockResponse {
         status,
         location,
         body,
     } = respond(&request);
     let head = format!(
-        "HTTP/1.1 {status} -\r\ncontent-length: {}\r\nlocation: {location}\r\nconnection: close\r\n\r\n",
+        "HTTP/1.1 {status} -\r\ncontent-length: {}\r\nlocation: {location}\r\n\
+         connection: close\r\n\r\n",
         body.len()
     );
     stream.write_all(head.as_bytes()).await?;

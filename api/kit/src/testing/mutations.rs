@@ -1,4 +1,4 @@
-//! Damaged copies of a valid message, for tests of parsers. Random bytes would rarely get past the first syntax check.
+//! Generates corrupted copies of a valid message, for parser tests. Random bytes would rarely get past the first syntax check.
 
 /// Bytes that change the structure of DER, JSON or a JWS.
 const STRUCTURAL_BYTES: &[u8] = b"\x00\x01\x30\x7f\x80\x81\x84\x88\xff\"\\.,[{";

@@ -18,7 +18,7 @@ use super::{CertificatePurpose, PROVIDER, TlsSetupError, legacy};
 #[derive(Debug)]
 pub struct ClientVerifier {
     trusted: Vec<CertificateDer<'static>>,
-    /// `None`: any certificate passes, or none.
+    /// `None` accepts any certificate without verifying its chain.
     chain_verifier: Option<Arc<dyn ClientCertVerifier>>,
     is_mandatory: bool,
 }
@@ -34,7 +34,7 @@ impl ClientVerifier {
         }
     }
 
-    /// Requires a certificate that one of `trusted` has issued, or that is one of them.
+    /// Requires a certificate that was issued by one of `trusted`, or is itself one of them.
     pub fn issued_by(trusted: Vec<CertificateDer<'static>>) -> Result<Self, TlsSetupError> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());

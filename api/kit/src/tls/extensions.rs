@@ -1,8 +1,6 @@
 //! Critical certificate extensions that an operator has chosen to ignore.
 //!
-//! webpki has no such setting. So it is given copies of the certificates in which only the `critical` flag of those extensions is cleared,
-//! and algorithms that verify the signature of a copy over the original bytes. It makes every check itself, and an extension that it knows,
-//! such as name constraints, is enforced with or without the flag.
+//! webpki has no such setting. It is therefore given copies of the certificates in which only the `critical` flag of those extensions is cleared, and algorithms that verify a copy's signature over the original bytes. webpki still performs every check itself, and enforces an extension that it knows, such as name constraints, with or without the flag.
 
 use rustls_pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
@@ -14,9 +12,16 @@ use super::{PROVIDER, legacy};
 const CRITICAL: [u8; 3] = [0x01, 0x01, 0xff];
 const NOT_CRITICAL: [u8; 3] = [0x01, 0x01, 0x00];
 
-/// The `tbsCertificate` of each copy, with that of its original.
+/// The certificates that were copied with a `critical` flag cleared.
 #[derive(Debug, Default)]
-pub(super) struct RelaxedCertificates(Vec<(Vec<u8>, Vec<u8>)>);
+pub(super) struct RelaxedCertificates(Vec<TbsPair>);
+
+/// The `tbsCertificate` of a relaxed copy and of its original.
+#[derive(Debug)]
+struct TbsPair {
+    relaxed: Vec<u8>,
+    original: Vec<u8>,
+}
 
 impl RelaxedCertificates {
     /// Returns `certificate` with the extensions in `oids` marked as not critical.
@@ -37,13 +42,15 @@ impl RelaxedCertificates {
         if oids.is_empty() {
             return None;
         }
+
         let parsed = legacy::parse(certificate)?;
-        // The parser borrows from the certificate.
+        // The parsed slices point into `certificate`, so their addresses yield their offsets.
         let offset = |part: &[u8]| {
             part.as_ptr()
                 .addr()
                 .checked_sub(certificate.as_ptr().addr())
         };
+
         let mut copy = certificate.to_vec();
         for extension in parsed.extensions() {
             if extension.critical && oids.contains(&extension.oid.to_id_string()) {
@@ -56,9 +63,13 @@ impl RelaxedCertificates {
                 *flag = NOT_CRITICAL;
             }
         }
+
         let original: &[u8] = parsed.tbs_certificate.as_ref();
         let relaxed = copy.get(offset(original)?..)?.get(..original.len())?;
-        self.0.push((relaxed.to_vec(), original.to_vec()));
+        self.0.push(TbsPair {
+            relaxed: relaxed.to_vec(),
+            original: original.to_vec(),
+        });
         Some(copy.into())
     }
 
@@ -83,6 +94,7 @@ impl RelaxedCertificates {
     }
 }
 
+/// Wraps a signature algorithm so that it verifies the original `tbsCertificate` in place of a relaxed copy's.
 #[derive(Debug)]
 struct OriginalTbsVerifier<'o>(
     &'static dyn SignatureVerificationAlgorithm,
@@ -96,9 +108,9 @@ impl SignatureVerificationAlgorithm for OriginalTbsVerifier<'_> {
         message: &[u8],
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
-        let Self(algorithm, RelaxedCertificates(originals)) = self;
-        let entry = originals.iter().find(|(relaxed, _)| relaxed == message);
-        let signed = entry.map_or(message, |(_, original)| original);
+        let Self(algorithm, RelaxedCertificates(pairs)) = self;
+        let pair = pairs.iter().find(|pair| pair.relaxed == message);
+        let signed = pair.map_or(message, |pair| &pair.original);
         algorithm.verify_signature(public_key, signed, signature)
     }
 

@@ -1,7 +1,6 @@
-//! End-entity certificates that webpki refuses and Go accepts: X.509 version 1 (`openssl x509 -req` without extensions), and those with
-//! `CA:TRUE` (`openssl req -x509`).
+//! Verifies end-entity certificates that webpki rejects and Go accepts: X.509 version 1 (`openssl x509 -req` without extensions), and those with `CA:TRUE` (`openssl req -x509`).
 //!
-//! Such a certificate is accepted only if it is itself trusted, or a trusted CA has signed it directly. Building paths stays with webpki.
+//! Such a certificate is accepted only if it is itself trusted, or a trusted CA has signed it directly. Only webpki builds longer paths.
 
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, PeerMisbehaved,
@@ -15,7 +14,7 @@ use x509_parser::{certificate::X509Certificate, time::ASN1Time, x509::X509Versio
 
 use super::PROVIDER;
 
-/// What a certificate is used for.
+/// The extended key usage that a certificate must allow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CertificatePurpose {
     /// `serverAuth`.
@@ -24,8 +23,7 @@ pub enum CertificatePurpose {
     Client,
 }
 
-/// For a version 1 or `CA:TRUE` certificate that is valid at `now` for `usage`: the one of `trusted` that has signed it.
-/// `None` for every other certificate. A CA with name constraints never counts, because they are not evaluated here.
+/// Returns the certificate in `trusted` that has signed `certificate`, if the latter is a version 1 or `CA:TRUE` certificate that is valid at `now` for `usage`. Returns `None` for every other certificate. A CA with name constraints is never accepted, because they are not evaluated here.
 #[must_use]
 pub fn direct_issuer<'t>(
     certificate: &CertificateDer<'_>,
@@ -37,7 +35,7 @@ pub fn direct_issuer<'t>(
     direct_issuer_with_algorithms(algorithms, certificate, trusted, usage, now)
 }
 
-/// As [`direct_issuer`], with these signature algorithms.
+/// Like [`direct_issuer`], with the given signature algorithms.
 pub(super) fn direct_issuer_with_algorithms<'t>(
     algorithms: &[&dyn SignatureVerificationAlgorithm],
     certificate: &CertificateDer<'_>,
@@ -46,13 +44,15 @@ pub(super) fn direct_issuer_with_algorithms<'t>(
     now: UnixTime,
 ) -> Option<&'t CertificateDer<'t>> {
     let leaf = parse(certificate)?;
-    // webpki refuses a critical extension that it does not know.
+    // `EndEntityCert::try_from` rejects unknown critical extensions.
     let is_legacy =
         is_version_1(&leaf) || (leaf.is_ca() && EndEntityCert::try_from(certificate).is_ok());
     if !is_legacy || !is_usable(&leaf, usage, now) {
         return None;
     }
-    let (message, signature) = (leaf.tbs_certificate.as_ref(), &leaf.signature_value.data);
+
+    let message = leaf.tbs_certificate.as_ref();
+    let signature = &leaf.signature_value.data;
     trusted.iter().find(|issuer| {
         parse(issuer).is_some_and(|issuer| {
             issuer.subject().as_raw() == leaf.issuer().as_raw()
@@ -86,12 +86,12 @@ pub(super) fn is_directly_trusted(
 
 /// Whether `certificate` has `CA:FALSE`.
 pub(super) fn has_ca_false(certificate: &CertificateDer<'_>) -> bool {
-    parse(certificate).is_some_and(
-        |parsed| matches!(parsed.basic_constraints(), Ok(Some(constraints)) if !constraints.value.ca),
-    )
+    parse(certificate).is_some_and(|parsed| {
+        matches!(parsed.basic_constraints(), Ok(Some(constraints)) if !constraints.value.ca)
+    })
 }
 
-/// The public key of a version 1 certificate; `None` for every other.
+/// The public key of a version 1 certificate, or `None` for any other certificate.
 pub(super) fn version_1_key<'c>(
     certificate: &'c CertificateDer<'_>,
 ) -> Option<SubjectPublicKeyInfoDer<'c>> {
@@ -99,8 +99,7 @@ pub(super) fn version_1_key<'c>(
     Some(parsed.tbs_certificate.subject_pki.raw.into())
 }
 
-/// The public key of a certificate that webpki does not parse: version 1, or with an unknown critical extension, as in `tls-alpn-01`.
-/// It only proves possession. Whether the certificate is trusted is decided elsewhere.
+/// The public key of a certificate that webpki does not parse: version 1, or with an unknown critical extension, as in `tls-alpn-01`. It is used only to verify possession of the private key. Whether the certificate is trusted is decided elsewhere.
 fn raw_key<'c>(certificate: &'c CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'c>> {
     let error = EndEntityCert::try_from(certificate).err();
     if matches!(error, Some(webpki::Error::UnsupportedCriticalExtension)) {

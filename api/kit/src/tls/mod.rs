@@ -45,13 +45,13 @@ pub enum TlsSetupError {
     /// Our own certificate cannot be parsed.
     #[error("the certificate cannot be parsed")]
     Certificate,
-    /// Our own key is of a type that rustls does not have.
+    /// rustls does not support the type of our own key.
     #[error("the type of the private key is not supported")]
     KeyType,
     /// Our own key and certificate are not a pair.
     #[error("the private key does not belong to the certificate")]
     KeyMismatch,
-    /// The build has no TLS version.
+    /// The crypto provider supports no TLS version.
     #[error("no TLS version is available")]
     Versions,
 }
@@ -62,7 +62,7 @@ pub fn system_roots() -> Vec<CertificateDer<'static>> {
     rustls_native_certs::load_native_certs().certs
 }
 
-/// Our own certificate chain with its key.
+/// Pairs our own certificate chain with its private key, and checks that they match.
 pub fn identity(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -81,10 +81,13 @@ pub fn identity(
         (Err(Error::InconsistentKeys(_)), None) => false,
         (Err(_), None) => return Err(TlsSetupError::Certificate),
     };
-    keys_match.then_some(pair).ok_or(TlsSetupError::KeyMismatch)
+    if !keys_match {
+        return Err(TlsSetupError::KeyMismatch);
+    }
+    Ok(pair)
 }
 
-/// A client's configuration for TLS 1.2 and 1.3, without ALPN. `identity`: its certificate, if it has one.
+/// Builds a client configuration for TLS 1.2 and 1.3, without ALPN. `identity` is the client certificate, if any.
 pub fn client_config(
     verifier: Arc<dyn ServerCertVerifier>,
     identity: Option<CertifiedKey>,

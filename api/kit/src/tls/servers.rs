@@ -12,18 +12,18 @@ use rustls_pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorith
 
 use super::{CertificatePurpose, PROVIDER, TlsSetupError, extensions::RelaxedCertificates, legacy};
 
-/// How much of a server's certificate is verified. That the server has its key always is.
+/// How much of a server's certificate is verified. Possession of its private key is always verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerVerificationMode {
-    /// Nothing: `tls_skip_verify`, `sslmode=require`.
+    /// Neither the chain nor the name: `tls_skip_verify`, `sslmode=require`.
     None,
-    /// Its chain, but not its name: `sslmode=verify-ca`.
+    /// The chain, but not the name: `sslmode=verify-ca`.
     Chain,
-    /// Its chain and its name.
+    /// The chain and the name.
     Full,
 }
 
-/// A [`ServerCertVerifier`].
+/// A [`ServerCertVerifier`] that also accepts directly trusted, version 1 and `CA:TRUE` certificates.
 #[derive(Debug)]
 pub struct ServerVerifier {
     verification: ServerVerificationMode,
@@ -34,7 +34,7 @@ pub struct ServerVerifier {
 }
 
 impl ServerVerifier {
-    /// `trusted`: CA certificates, or servers' own. With none, no server passes a verification.
+    /// Creates a verifier. `trusted` holds CA certificates or servers' own certificates. If it is empty, every chain verification fails.
     ///
     /// # Errors
     /// `NoRoots` if `trusted` has certificates, and none can be parsed.
@@ -43,7 +43,7 @@ impl ServerVerifier {
         trusted: Vec<CertificateDer<'static>>,
     ) -> Result<Self, TlsSetupError> {
         let mut roots = RootCertStore::empty();
-        // webpki lets every root sign, also a server's own certificate.
+        // webpki lets every root issue certificates, so those with `CA:FALSE` must not become roots.
         let (end_entities, cas): (Vec<_>, Vec<_>) = trusted
             .iter()
             .partition(|certificate| legacy::has_ca_false(certificate));
@@ -60,8 +60,7 @@ impl ServerVerifier {
         })
     }
 
-    /// Accepts a certificate for any of `names`, in place of the one that the connection asks for. As in Go, `*.example.com` needs a
-    /// certificate with that wildcard.
+    /// Accepts a certificate for any of `names`, instead of the name that was connected to. As in Go, `*.example.com` requires a certificate with that wildcard.
     pub fn with_names(mut self, names: &[String]) -> Result<Self, TlsSetupError> {
         let names = names.iter().map(|name| Self::server_name(name));
         self.names = names.collect::<Result<_, _>>()?;
@@ -104,6 +103,7 @@ impl ServerVerifier {
         if legacy::version_1_key(end_entity).is_some() {
             return Err(CertificateError::UnknownIssuer.into());
         }
+
         let parsed = ParsedCertificate::try_from(end_entity)?;
         verify_server_cert_signed_by_trust_anchor(
             &parsed,
@@ -121,9 +121,12 @@ impl ServerVerifier {
     ) -> Result<(), Error> {
         if legacy::version_1_key(end_entity).is_some() {
             return Err(Error::General(
-                "the server's certificate is X.509 version 1, so it has no subject alternative name to verify".to_owned(),
+                "the server's certificate is X.509 version 1, so it has no subject alternative \
+                 name to verify"
+                    .to_owned(),
             ));
         }
+
         let parsed = ParsedCertificate::try_from(end_entity)?;
         let Some((last, others)) = self.names.split_last() else {
             return verify_server_name(&parsed, requested);
@@ -147,19 +150,21 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let mut originals = RelaxedCertificates::default();
-        let leaf = originals.relax(end_entity, &self.ignored_extensions);
+        let mut relaxed = RelaxedCertificates::default();
+        let leaf = relaxed.relax(end_entity, &self.ignored_extensions);
+
         if self.verification != ServerVerificationMode::None
             && !legacy::is_directly_trusted(end_entity, &self.trusted, now)
         {
-            let intermediates = intermediates.iter();
             let intermediates: Vec<_> = intermediates
-                .map(|certificate| originals.relax(certificate, &self.ignored_extensions))
+                .iter()
+                .map(|certificate| relaxed.relax(certificate, &self.ignored_extensions))
                 .collect();
-            originals.with_algorithms(|algorithms| {
+            relaxed.with_algorithms(|algorithms| {
                 self.verify_chain(algorithms, &leaf, &intermediates, now)
             })?;
         }
+
         if self.verification == ServerVerificationMode::Full {
             self.verify_name(&leaf, server_name)?;
         }

@@ -30,7 +30,7 @@ impl HmacDrbgState {
     }
 }
 
-/// `len` bytes from a generator that is instantiated with `seed`.
+/// Instantiates a generator with `seed`, and generates `len` bytes.
 pub(super) fn generate(seed: &[u8], len: usize) -> Zeroizing<Vec<u8>> {
     let mut state = HmacDrbgState {
         key: Key::new(HMAC_SHA256, &[0; BLOCK_BYTES]),
