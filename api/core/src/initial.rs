@@ -8,18 +8,18 @@ use crate::{
     storage::{self, Batch},
 };
 
-/// Why the first entries of a cluster could not be made.
+/// Why the initial state of a cluster could not be created.
 #[derive(Debug, thiserror::Error)]
 pub enum InitialWritesError {
     /// See [`BarrierError`].
     #[error(transparent)]
     Barrier(#[from] BarrierError),
-    /// The root token.
+    /// Creating the root token failed.
     #[error(transparent)]
     Token(#[from] strongroom_kit::Failure),
 }
 
-/// What a new cluster's state starts with (mounts and the root token), encrypted; and the root token, once: `root_token`, or a random one.
+/// Returns the encrypted initial state of a cluster (its mounts and its root token), and the root token, which cannot be read again: `root_token`, or a random one.
 pub async fn initial_writes(
     barrier: &dyn Barrier,
     wrap: &dyn SealWrap,

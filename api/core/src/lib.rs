@@ -1,11 +1,11 @@
 //! Internal: the core of the Vault HTTP API, with the pipeline, tokens, policies, leases, audit and `sys`. Programs use `strongroom-api`.
 //!
-//! In: HTTP requests and the ports that `node` implements. Out: Vault's answers.
+//! In: HTTP requests and the ports that `node` implements. Out: responses in Vault's format.
 //!
 //! Invariants
 //! - This crate knows neither `raft` nor `seal`; everything it needs of them is a trait in [`ports`].
 //! - It knows no engine, auth method or console; `strongroom-api` registers them as a [`catalog::Catalog`].
-//! - Plaintext exists only between decoding a request and encrypting for storage, or between decrypting and answering.
+//! - Plaintext exists only between decoding a request and encrypting for storage, or between decrypting and responding.
 #![cfg_attr(
     test,
     allow(

@@ -4,7 +4,7 @@ use std::{io, ops::Deref};
 
 use zeroize::Zeroize as _;
 
-/// With so many bytes a batch is full; a buffer keeps twice as many when it is empty.
+/// Size at which a batch is full. An emptied buffer keeps at most twice this capacity.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
 
 /// Wipes what it held when it grows, is truncated or is dropped. Its spare capacity never holds data, so only used bytes are wiped.
@@ -50,7 +50,7 @@ impl AuditBuffer {
         self.0.truncate(length);
     }
 
-    /// Empties it, and keeps at most `capacity` bytes allocated.
+    /// Wipes the buffer, and keeps at most `capacity` bytes allocated.
     pub(super) fn reset(&mut self, capacity: usize) {
         self.truncate(0);
         self.0.shrink_to(capacity);

@@ -2,8 +2,7 @@
 //!
 //! `…,"chain":{"number":7,"previous":"<64 hex digits>","hash":"<64 hex digits>"}}`
 //!
-//! `hash` is the SHA-256 of everything that stands in the line before `,"hash":`. If any of this changes, files that were written before
-//! cannot be verified any more.
+//! `hash` is the SHA-256 of everything in the line before `,"hash":`. If any of this changes, existing files can no longer be verified.
 
 use std::io::Write as _;
 
@@ -11,28 +10,28 @@ use strongroom_kit::crypto::Sha256;
 
 use super::hash::{HexDigest, to_hex};
 
-/// No line is longer: a record that would be is truncated.
+/// Maximum length of a line. A record that would exceed it is truncated.
 pub(super) const MAX_LINE_BYTES: usize = 4 << 20;
 
-/// Bytes that a line has more than its record, at most.
+/// Upper bound on the bytes that a line adds to its record.
 pub(super) const LINE_OVERHEAD_BYTES: usize = 200;
 
-/// A line, for the next one to follow.
+/// The number and hash of a line, to which the next line is chained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ChainLink {
-    /// The first has 1.
+    /// Starts at 1.
     pub(super) number: u64,
     pub(super) hash: HexDigest,
 }
 
 impl ChainLink {
-    /// What a device's very first line follows.
+    /// The predecessor of a device's first line.
     pub(super) const GENESIS: Self = Self {
         number: 0,
         hash: [b'0'; 64],
     };
 
-    /// Adds the line for `record`, a JSON object, which follows this one.
+    /// Appends the line for `record`, a JSON object, after this link, and returns the new link.
     pub(super) fn append(&self, record: &[u8], lines: &mut Vec<u8>) -> Self {
         let start = lines.len();
         let number = self.number.saturating_add(1);
@@ -53,18 +52,18 @@ fn sha256_hex(text: &[u8]) -> HexDigest {
     to_hex(&Sha256::digest(text))
 }
 
-/// What a line says of itself.
+/// The chain fields parsed from a line.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ChainedLine {
     pub(super) number: u64,
     pub(super) previous: HexDigest,
     pub(super) hash: HexDigest,
-    /// Whether it is as it was written.
+    /// Whether `hash` matches the line's content.
     pub(super) is_intact: bool,
 }
 
 impl ChainedLine {
-    /// `None`: it is no line of a chain. `text` has no line break.
+    /// Returns `None` if `text`, a line without its line break, has no chain fields.
     pub(super) fn parse(text: &[u8]) -> Option<Self> {
         let (before, hash) = split_trailing_digest(text.strip_suffix(b"\"}}")?)?;
         let hashed = before.strip_suffix(b",\"hash\":\"")?;
@@ -94,7 +93,7 @@ fn split_trailing_digest(text: &[u8]) -> Option<(&[u8], HexDigest)> {
     Some((before, *digits))
 }
 
-/// The last line in `text` that is whole.
+/// The link of the last intact line in `text`.
 pub(super) fn last_intact_link(text: &[u8]) -> Option<ChainLink> {
     let lines = text
         .rsplit(|byte| *byte == b'\n')

@@ -1,4 +1,4 @@
-//! What a record shows of an error message in clear text.
+//! Decides which part of an error message an audit record shows in clear text.
 //!
 //! A message can quote the request, or the response of another system, and with it a secret. So only fixed phrases are shown. As in Vault,
 //! the whole message is in `response.data.error`, hashed.
@@ -7,10 +7,10 @@ use std::borrow::Cow;
 
 /// Ends the note `(N …)` that the pipeline appends to a message when it has left requests unrecorded.
 const SUPPRESSED_NOTE_SUFFIX: &str = " earlier requests without a valid token were not recorded)";
-/// Stands for a message that has none of the [`SAFE_PHRASES`].
+/// Replaces a message that contains none of the [`SAFE_PHRASES`].
 const FALLBACK_MESSAGE: &str = "request failed";
 
-/// In the order in which they are looked for.
+/// Phrases that may be shown in clear text. The first match wins.
 const SAFE_PHRASES: &[&str] = &[
     "permission denied",
     "invalid token",

@@ -1,14 +1,13 @@
-//! Which records a device gets: `mount_type == kv and path contains "app/"`.
+//! Filters that select the records of an audit device: `mount_type == kv and path contains "app/"`.
 //!
-//! A part of the language that Vault has here: `==`, `!=`, `contains`, `not contains`, joined by `and`, `or`, `not` and parentheses; on
-//! `mount_point`, `mount_type`, `namespace`, `operation` and `path`. A value that has spaces stands in quotes.
+//! A subset of Vault's filter language: `==`, `!=`, `contains`, `not contains`, joined by `and`, `or`, `not` and parentheses; on `mount_point`, `mount_type`, `namespace`, `operation` and `path`. A value with spaces must be quoted.
 
-/// Longer filters are refused.
+/// Maximum length of a filter, in bytes.
 const MAX_LENGTH: usize = 2048;
-/// So many `not` and parentheses may stand in each other: the parser calls itself for each.
+/// Maximum nesting of `not` and parentheses, which bounds the parser's recursion.
 const MAX_DEPTH: usize = 32;
 
-/// What can be asked about a record.
+/// The fields of a record that a filter can test.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FilterInput<'a> {
     pub(super) mount_point: &'a str,
@@ -27,7 +26,7 @@ pub(super) enum FilterField {
     Path,
 }
 
-/// An expression.
+/// A parsed filter expression.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum AuditFilter {
     Or(Vec<Self>),
@@ -38,7 +37,7 @@ pub(super) enum AuditFilter {
 }
 
 impl AuditFilter {
-    /// The error is a sentence about what is wrong.
+    /// Parses a filter. The error is a message for the operator.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         if text.len() > MAX_LENGTH {
             return Err(format!("a filter must not exceed {MAX_LENGTH} characters"));
@@ -54,8 +53,7 @@ impl AuditFilter {
         }
     }
 
-    /// As [`AuditFilter::matches`]. Version 0.1.0 recorded `create` as `update` and `help` as `read`, so a filter that does not name the newer
-    /// operation also gets what it got then.
+    /// Like [`AuditFilter::matches`]. Version 0.1.0 recorded `create` as `update` and `help` as `read`, so a filter that does not name the newer operation still matches the requests that it matched then.
     pub(super) fn matches_with_legacy_operations(&self, input: &FilterInput<'_>) -> bool {
         let operation = match input.operation {
             "create" => "update",
@@ -118,7 +116,7 @@ impl FilterField {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum FilterToken {
-    /// A name, a value, `and`; or one of `(`, `)`, `==`, `!=`.
+    /// A field name, a value, a keyword such as `and`, or one of `(`, `)`, `==`, `!=`.
     Bare(String),
     Quoted(String),
 }
@@ -135,7 +133,7 @@ impl FilterToken {
     }
 }
 
-/// Words in reverse, so that the next one is the last.
+/// Returns the tokens in reverse order, so that `pop` yields the next one.
 fn tokenize(text: &str) -> Result<Vec<FilterToken>, String> {
     let mut tokens = Vec::new();
     let mut rest = text.trim_start();
@@ -173,7 +171,7 @@ struct FilterParser {
 }
 
 impl FilterParser {
-    /// Takes the next word if it is this one.
+    /// Consumes the next token if it is `expected`.
     fn consume(&mut self, expected: &str) -> bool {
         self.tokens
             .pop_if(|token| token.is_bare(expected))
@@ -226,7 +224,9 @@ impl FilterParser {
         let field = match &name {
             FilterToken::Bare(text) | FilterToken::Quoted(text) => FilterField::from_name(text),
         };
+
         let field = field.ok_or_else(|| format!("{UNKNOWN_FIELD_MESSAGE} {}", name.quoted()))?;
+
         if self.consume("==") {
             Ok(AuditFilter::Equals(field, self.parse_value()?))
         } else if self.consume("!=") {
@@ -263,7 +263,7 @@ impl FilterParser {
     }
 }
 
-/// The only one of `parts`; else all of them.
+/// Returns the only element of `parts`, or else `parts` unchanged as the error.
 fn into_single(mut parts: Vec<AuditFilter>) -> Result<AuditFilter, Vec<AuditFilter>> {
     match parts.pop() {
         Some(part) if parts.is_empty() => Ok(part),

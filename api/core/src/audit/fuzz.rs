@@ -10,7 +10,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     filters.map(Vec::from).into()
 }
 
-/// A filter and its negation never agree.
+/// Asserts that a filter and its negation never agree. Returns whether `input` is a valid filter.
 pub(crate) fn check(input: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(input) else {
         return false;

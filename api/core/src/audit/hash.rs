@@ -1,4 +1,4 @@
-//! What a device writes instead of secrets: `hmac-sha256:` and the HMAC-SHA256 under the device's salt, as Vault does.
+//! Replaces secrets in audit records by `hmac-sha256:` and their HMAC-SHA256 under the device's salt, as Vault does.
 
 use memchr::{memchr, memchr2};
 use strongroom_kit::crypto::HmacSha256;
@@ -7,7 +7,7 @@ use super::buffer::AuditBuffer;
 
 const HMAC_PREFIX: &str = "hmac-sha256:";
 
-/// Keyed with a device's salt. Who has the salt can find out by trial what a hash stands for, if it is easy to guess.
+/// An HMAC keyed with a device's salt. Anyone who has the salt can brute-force the hash of a guessable value.
 #[derive(Clone)]
 pub(super) struct AuditHasher(HmacSha256);
 
@@ -20,7 +20,7 @@ impl AuditHasher {
         [HMAC_PREFIX, hex_as_str(&self.hex_hmac(secret))].concat()
     }
 
-    /// Adds the hash as a JSON string.
+    /// Appends the hash as a JSON string.
     fn write_json_string(&self, secret: &[u8], out: &mut AuditBuffer) {
         out.push(b'"');
         out.extend_from_slice(HMAC_PREFIX.as_bytes());
@@ -33,7 +33,7 @@ impl AuditHasher {
     }
 }
 
-/// What [`hash_json_values`] replaces.
+/// Selects the values that [`hash_json_values`] replaces.
 #[derive(Clone, Copy, Default)]
 pub(super) struct HashingRules<'a> {
     /// `None`: nothing is hashed.
@@ -45,7 +45,7 @@ pub(super) struct HashingRules<'a> {
     pub(super) elide_lists: bool,
 }
 
-/// Whether numbers are hashed. A number has the hash of its digits.
+/// Whether numbers are hashed. A number is hashed as its digits.
 #[derive(Clone, Copy, Default)]
 pub(super) enum NumberHashing {
     #[default]
@@ -54,31 +54,32 @@ pub(super) enum NumberHashing {
     Hashed { except: &'static [&'static str] },
 }
 
-/// Adds a JSON text to `out`, on one line, with hashes in the place of its values. Field names, booleans and `null` stay. It neither recurses
-/// nor builds a tree, so neither depth nor size matters, and no copy of a value is left behind.
+/// Appends a JSON text to `out`, on one line, with hashes in place of its values. Field names, booleans and `null` are unchanged. It neither recurses nor builds a tree, so neither depth nor size matters, and no copy of a value is left behind.
 ///
-/// `None`: it is not JSON, or `out` would become longer than `room`; what `out` holds is then useless.
+/// Returns `None` if the text is not JSON, or if `out` would exceed `max_len`. The caller must then discard what was appended.
 pub(super) fn hash_json_values(
     json: &[u8],
     rules: HashingRules<'_>,
     out: &mut AuditBuffer,
     max_len: usize,
 ) -> Option<()> {
-    // For each open object or array whether its values stay.
+    // For each open object or array, whether its values are written unhashed.
     let mut is_plaintext_stack = vec![false];
     let mut scratch = AuditBuffer::default();
     let mut hashes_numbers = matches!(rules.numbers, NumberHashing::Hashed { .. });
     let mut elides = false;
     let mut rest = json;
+
     while let Some(byte) = rest.first() {
         if out.len() > max_len {
             return None;
         }
+
         let (token, remainder) = rest.split_at_checked(token_length(rest)?)?;
-        let hasher = rules
-            .hasher
-            .filter(|_| is_plaintext_stack.last() != Some(&true));
+        let is_plaintext = is_plaintext_stack.last() == Some(&true);
+        let hasher = if is_plaintext { None } else { rules.hasher };
         match (byte, hasher) {
+            // A field name, which decides how its value is written.
             (b'"', _) if remainder.trim_ascii_start().first() == Some(&b':') => {
                 let name = unescape_string(token, &mut scratch)?;
                 *is_plaintext_stack.last_mut()? =
@@ -157,7 +158,7 @@ fn count_items(json: &[u8]) -> Option<(usize, &[u8])> {
 /// A SHA-256 hash in hex.
 pub(super) type HexDigest = [u8; 64];
 
-/// Without a table, so that many bytes are done at once: every line has two hashes or more.
+/// Uses no lookup table, so that the loop is vectorized: every line has at least two hashes.
 pub(super) fn to_hex(hash: &[u8; 32]) -> HexDigest {
     let digit = |nibble: u8| nibble + if nibble < 10 { b'0' } else { b'a' - 10 };
     let mut digits = [0; 64];
@@ -183,7 +184,7 @@ fn string_token_length(text: &[u8]) -> Option<usize> {
     }
 }
 
-/// The value of a JSON string (with its quotes); in `space`, if it has escapes. `serde_json` would leave it in a buffer that nobody wipes.
+/// Decodes a quoted JSON string, into `scratch` if it has escapes. `serde_json` would leave the value in a buffer that is never wiped.
 fn unescape_string<'t>(text: &'t [u8], scratch: &'t mut AuditBuffer) -> Option<&'t [u8]> {
     let mut rest = text.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
     if memchr(b'\\', rest).is_none() {

@@ -9,7 +9,7 @@ use super::buffer::AuditBuffer;
 /// A JSON object that is being written.
 pub(super) struct JsonObjectWriter<'o> {
     out: &'o mut AuditBuffer,
-    /// The most bytes of a value: a longer string is cut, and a list or map keeps the items that fit.
+    /// Size limit of each value: a longer string is truncated, and a list or map keeps the items that fit.
     max_value_bytes: Option<usize>,
 }
 
@@ -22,13 +22,13 @@ pub(super) fn write_object(
     out.push(b'}');
 }
 
-/// The longest start of `text` that has at most `limit` bytes.
+/// The longest prefix of `text` that has at most `limit` bytes.
 fn truncate_str(text: &str, limit: usize) -> &str {
     let mut ends = (0..=limit.min(text.len())).rev();
     ends.find_map(|end| text.get(..end)).unwrap_or_default()
 }
 
-/// Those of `items` that together take at most `room` bytes.
+/// The items whose JSON together takes at most `budget` bytes.
 fn items_that_fit<T: Serialize>(
     items: impl IntoIterator<Item = T>,
     mut budget: usize,
@@ -36,7 +36,7 @@ fn items_that_fit<T: Serialize>(
     let mut text = AuditBuffer::default();
     items.into_iter().filter(move |item| {
         text.truncate(0);
-        // Writing to a `AuditBuffer` cannot fail.
+        // Writing to an `AuditBuffer` cannot fail.
         let _ = serde_json::to_writer(&mut text, item);
         let remaining = budget.checked_sub(text.len() + 1);
         budget = remaining.unwrap_or(budget);
@@ -54,13 +54,12 @@ impl<'o> JsonObjectWriter<'o> {
         }
     }
 
-    /// Adds what is JSON already.
+    /// Appends bytes that are already JSON.
     pub(super) fn raw(&mut self, json: &[u8]) {
         self.out.extend_from_slice(json);
     }
 
-    /// Adds a field whose value `write` adds, in at most `most` bytes: it is given the length that the buffer may reach. If it returns
-    /// `None`, nothing is added.
+    /// Adds a field whose value `write` appends, in at most `max_bytes` bytes, and returns whether it did. `write` is given the length that the buffer may reach. If it returns `None`, nothing is added.
     pub(super) fn try_field(
         &mut self,
         name: &str,
@@ -80,7 +79,7 @@ impl<'o> JsonObjectWriter<'o> {
         is_written
     }
 
-    /// `name` needs no escapes. Inlined, so that its length is known where it is copied.
+    /// Starts a field. `name` must need no escaping. Inlined, so that the copy has a constant length.
     #[inline(always)]
     pub(super) fn name(&mut self, name: &str) {
         if self.out.last() != Some(&b'{') {
@@ -91,7 +90,7 @@ impl<'o> JsonObjectWriter<'o> {
         self.out.extend_from_slice(b"\":");
     }
 
-    /// Texts, numbers, and lists and maps of texts: they cannot fail to be JSON.
+    /// Adds a string, a number, or a list or map of strings, whose serialization cannot fail.
     pub(super) fn value(&mut self, name: &str, value: &impl Serialize) {
         self.name(name);
         let _ = serde_json::to_writer(&mut *self.out, value);
@@ -108,7 +107,7 @@ impl<'o> JsonObjectWriter<'o> {
         }
     }
 
-    /// `word` needs no escapes.
+    /// Adds a string field. `word` must need no escaping.
     #[inline(always)]
     pub(super) fn static_text(&mut self, name: &str, word: &'static str) {
         self.name(name);
@@ -118,10 +117,10 @@ impl<'o> JsonObjectWriter<'o> {
     }
 
     pub(super) fn quoted(&mut self, text: &str) {
-        // Without an early end, so that many bytes are looked at at once.
+        // No early exit, so that the loop is vectorized.
         let is_plain = |all, byte| all & (byte >= b' ') & (byte != b'"') & (byte != b'\\');
         if !text.bytes().fold(true, is_plain) {
-            // Writing to a `AuditBuffer` cannot fail.
+            // Writing to an `AuditBuffer` cannot fail.
             let _ = serde_json::to_writer(&mut *self.out, text);
             return;
         }
@@ -157,7 +156,7 @@ impl<'o> JsonObjectWriter<'o> {
         }
     }
 
-    /// Where that is which `fill` adds.
+    /// Returns the range of the buffer that `fill` appends.
     pub(super) fn capture_range(&mut self, fill: impl FnOnce(&mut Self)) -> Range<usize> {
         let start = self.out.len();
         fill(self);

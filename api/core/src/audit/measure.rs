@@ -18,7 +18,7 @@ pub(super) struct AuditMetrics {
     pub(super) response: AuditRecordMetrics,
     /// Records that a device has written.
     pub(super) sink_successes: Counter,
-    /// Records that a device has not written.
+    /// Records that a device has failed to write.
     pub(super) sink_failures: Counter,
 }
 
@@ -60,7 +60,7 @@ pub(super) static METRICS: LazyLock<AuditMetrics> = LazyLock::new(|| {
 });
 
 impl AuditRecordMetrics {
-    /// Counts a record that was begun at `began`.
+    /// Records the duration and the outcome of writing one audit record.
     pub(super) fn record(&self, started_at: Instant, is_written: bool) {
         self.duration.record(started_at.elapsed(), 1);
         if !is_written {

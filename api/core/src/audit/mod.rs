@@ -1,14 +1,13 @@
-//! Audit: who did what, written down before it changes anything and before its answer leaves.
+//! The audit log: records each request before it changes anything, and each response before it is sent.
 //!
-//! In: the facts about each request and its answer, and what is stored about devices. Out: lines in files, syslog or sockets, in the form of
-//! Vault's audit log.
+//! In: the details of each request and its response, and the stored table of devices. Out: lines in files, syslog or sockets, in the format of Vault's audit log.
 //!
 //! Invariants
-//! - If devices are enabled, nothing is changed and no answer leaves before one of them has the record, on the node that answers.
-//! - A device that blocks or fails does not keep the others from their records.
-//! - A device that has failed counts as working again only when it has taken a record.
+//! - If devices are enabled, nothing is changed and no response is sent before one of them has the record, on the node that responds.
+//! - A device that blocks or fails does not delay the records of the others.
+//! - A device that has failed counts as healthy again only when it has written a record.
 //! - Every line of a device on a node holds the hash of the one before it.
-//! - A secret is written as its HMAC under a salt that each device has of its own, the same on all nodes.
+//! - A secret is written as its HMAC under the device's own salt, which is the same on all nodes.
 
 mod buffer;
 mod chain;
@@ -59,26 +58,26 @@ pub use self::{
 #[allow(deprecated)]
 pub use crate::compat::audit::*;
 
-/// How long a request waits for a device to take its record.
+/// How long a request waits for a device to write its record.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long [`AuditBroker::retest`] waits for a device.
 const RETEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// A longer record, bytes, is not kept in memory while its request is carried out.
+/// A longer request record is not cached while its request is executed.
 const MAX_CACHED_RECORD_BYTES: usize = 16 << 10;
-/// Bytes of response data whose hashing would hold up other requests.
+/// Size of response data above which hashing would hold up other requests.
 const LARGE_RESPONSE_BYTES: usize = 32 << 10;
 
-/// Each has a thread, and writes every record.
+/// Maximum number of devices. Each has a thread, and writes every record.
 pub(crate) const MAX_DEVICES: usize = 16;
-/// Each is looked for in every request.
+/// Maximum number of audited headers. Each is looked up in every request.
 pub(crate) const MAX_HEADERS: usize = 64;
 
-/// All that is stored about auditing: one value, so that its log index tells whether what a node works with is current.
+/// The stored audit configuration. It is one value, so that its log index shows whether a node's copy is current.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditTable {
-    /// By path, without a slash at the end.
+    /// Devices by path, without a trailing slash.
     pub devices: BTreeMap<String, AuditDeviceRecord>,
-    /// Request headers that are written, by name in lower case.
+    /// Request headers to record, by lowercase name.
     #[serde(default)]
     pub headers: BTreeMap<String, AuditedHeader>,
 }
@@ -108,19 +107,19 @@ impl AuditTable {
     }
 }
 
-/// A device as it is stored.
+/// The stored configuration of an audit device.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditDeviceRecord {
     /// `file`, `syslog` or `socket`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// For people.
+    /// The operator's description.
     pub description: String,
-    /// Kept for clients that set it; DR replication copies local devices too.
+    /// Stored for clients that set it; DR replication copies local devices too.
     pub local: bool,
-    /// As they were sent.
+    /// The options as the operator sent them.
     pub options: BTreeMap<String, String>,
-    /// Key of its hashes.
+    /// The key of the device's HMACs.
     pub salt: Secret,
 }
 
@@ -141,11 +140,10 @@ impl AuditDeviceRecord {
         AuditDeviceSettings::parse(&self.kind, &self.options).map(drop)
     }
 
-    /// Checks that it can work beside the devices of `table`, on this node at least. The error is for the operator who enables it.
+    /// Checks on this node that the device can work alongside those of `table`. The error is for the operator who enables it.
     pub(crate) async fn probe(&self, table: &AuditTable) -> Result<(), String> {
         self.validate()?;
         let target = AuditDeviceSettings::parse(&self.kind, &self.options)?.target;
-        let (result_tx, result_rx) = oneshot::channel();
         let error_prefix = match &target {
             AuditTarget::File { path, .. } => {
                 format!(
@@ -158,18 +156,24 @@ impl AuditDeviceRecord {
             | AuditTarget::Syslog { .. }
             | AuditTarget::Socket { .. } => "audit backend failed test message".to_owned(),
         };
-        // Opening can block for ever, a pipe that nobody reads for one: not on a thread that the runtime waits for at its end.
-        let thread_builder = std::thread::Builder::new().name("audit-try".to_owned());
-        let files = table.devices.iter();
-        let files = files.filter_map(|(name, device)| Some((name.clone(), device.file_path()?)));
-        let (files, own_file): (Vec<_>, _) = (files.collect(), self.file_path());
+
+        let other_files: Vec<_> = table
+            .devices
+            .iter()
+            .filter_map(|(name, device)| Some((name.clone(), device.file_path()?)))
+            .collect();
+        let own_file = self.file_path();
         let check = {
             let error_prefix = error_prefix.clone();
             move || {
                 AuditSink::probe(&target).map_err(|error| format!("{error_prefix}: {error}"))?;
-                own_file.map_or(Ok(()), |own_file| check_file_unused(&own_file, &files))
+                own_file.map_or(Ok(()), |file| check_file_unused(&file, &other_files))
             }
         };
+
+        // Opening can block forever, for example a pipe without a reader, so it must not run on a thread that the runtime joins at shutdown.
+        let (result_tx, result_rx) = oneshot::channel();
+        let thread_builder = std::thread::Builder::new().name("audit-try".to_owned());
         let spawned = thread_builder.spawn(move || result_tx.send(check()));
         spawned.map_err(|error| format!("{error_prefix}: {error}"))?;
         match timeout(WRITE_TIMEOUT, result_rx).await {
@@ -178,7 +182,7 @@ impl AuditDeviceRecord {
         }
     }
 
-    /// The file that it writes, if it does.
+    /// The path of the output file, if the device writes to one.
     fn file_path(&self) -> Option<PathBuf> {
         match AuditDeviceSettings::parse(&self.kind, &self.options)
             .ok()?
@@ -192,14 +196,14 @@ impl AuditDeviceRecord {
         }
     }
 
-    /// What stands in the device's records for `text`.
+    /// The HMAC that replaces `text` in the device's records.
     #[must_use]
     pub(crate) fn hash(&self, text: &str) -> String {
         hash::AuditHasher::new(self.salt.reveal()).hash(text.as_bytes())
     }
 }
 
-/// Refuses a file that one of `others`, device paths and their files, writes under any name: two writers would break each other's hash chain.
+/// Rejects a file that another device already writes, under any name: two writers would break each other's hash chain. `others` pairs each device's path with its file.
 fn check_file_unused(file: &Path, others: &[(String, PathBuf)]) -> Result<(), String> {
     let mut others = others.iter();
     match others.find(|(_, other)| other == file || sink::is_same_file(other, file)) {
@@ -220,7 +224,7 @@ pub struct AuditedHeader {
     pub hmac: bool,
 }
 
-/// No device has taken a record: the request is refused.
+/// No device has written a record, so the request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no audit device could record this request")]
 pub struct AuditError;
@@ -231,7 +235,7 @@ impl From<AuditError> for Failure {
     }
 }
 
-/// A node's devices.
+/// Sends audit records to the enabled devices of this node.
 pub struct AuditBroker {
     devices: ArcSwap<ActiveAuditDevices>,
     /// See [`AuditBroker::inherit_devices`]. Held while the devices are changed.
@@ -241,17 +245,17 @@ pub struct AuditBroker {
 
 #[derive(Default)]
 struct ActiveAuditDevices {
-    /// Log index of the table that they are of.
+    /// Log index of the table that they were built from.
     version: u64,
     all: Vec<Arc<ActiveAuditDevice>>,
     headers: BTreeMap<String, AuditedHeader>,
 }
 
-/// A device at work.
+/// A running audit device.
 struct ActiveAuditDevice {
     path: String,
     stored: AuditDeviceRecord,
-    /// `None`: what is stored makes no sense to this version, or there is no thread for it. It takes no records then.
+    /// `None` if this version cannot parse the stored configuration, or the thread could not be started. The device then writes no records.
     output: Option<(AuditDeviceSettings, AuditWriter)>,
     hasher: hash::AuditHasher,
     caller_cache: AuditCallerCache,
@@ -279,7 +283,7 @@ impl AuditBroker {
         !self.devices.load().all.is_empty()
     }
 
-    /// Whether every device that takes any request has failed: those without a filter, or all if each has one.
+    /// Whether all devices without a filter are failing; or all devices, if each has a filter.
     #[must_use]
     pub fn is_failing(&self) -> bool {
         let devices = self.devices.load();
@@ -299,7 +303,7 @@ impl AuditBroker {
         let devices = self.devices.load_full();
         let mut tickets = Vec::new();
         for device in &devices.all {
-            // The records of a device that blocks are test enough.
+            // A device that blocks is already tested by its queued records.
             if let Some((_, writer)) = &device.output
                 && writer.is_failing()
                 && writer.is_idle()
@@ -309,7 +313,7 @@ impl AuditBroker {
                 tickets.extend(writer.enqueue(&formatted.bytes).await);
             }
         }
-        // The writers keep the outcome, also a late one.
+        // The writers record the outcome, even after the timeout.
         let _ = timeout(RETEST_TIMEOUT, any_written(&tickets)).await;
     }
 
@@ -323,14 +327,13 @@ impl AuditBroker {
         !devices.all.is_empty() && devices.all.iter().all(is_remote)
     }
 
-    /// Log index of the [`AuditTable`] that the devices are of; 0: none was stored.
+    /// Log index of the [`AuditTable`] that the devices were built from; 0 if none was stored.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.devices.load().version
     }
 
-    /// Goes on with those of `former`'s devices that are unchanged. After a restore, requests in flight still write through `former`,
-    /// and two writers on one file would fork its hash chain.
+    /// Reuses the unchanged devices of `previous`. After a restore, requests in flight still write through `previous`, and two writers on one file would fork its hash chain.
     pub fn inherit_devices(&self, previous: &Self) {
         let devices = previous
             .devices
@@ -345,12 +348,13 @@ impl AuditBroker {
             .unwrap_or_else(PoisonError::into_inner) = devices;
     }
 
-    /// Makes the devices those of `table`, whose log index is `version`. What has not changed goes on. Older versions are passed over.
+    /// Replaces the devices by those of `table`, whose log index is `version`. Unchanged devices keep running. Older versions are ignored.
     pub fn apply_table(&self, version: u64, table: &AuditTable) {
-        // Every request comes here.
+        // Checked before taking the lock, because every request calls this.
         if version <= self.version() {
             return;
         }
+
         let mut previous = self
             .previous_devices
             .lock()
@@ -359,6 +363,7 @@ impl AuditBroker {
         if version <= current.version {
             return;
         }
+
         let previous: Vec<_> = previous
             .drain(..)
             .filter_map(|device| device.upgrade())
@@ -373,13 +378,14 @@ impl AuditBroker {
                 None => {
                     let running = ActiveAuditDevice::start(path, stored, self.write_timeout);
                     if is_failing && let Some((_, writer)) = &running.output {
-                        // It may have the same fault.
+                        // The new device may have the same fault as the others.
                         writer.mark_failing();
                     }
                     Arc::new(running)
                 }
             }
         });
+
         let devices = ActiveAuditDevices {
             version,
             all: running.collect(),
@@ -388,13 +394,13 @@ impl AuditBroker {
         self.devices.store(Arc::new(devices));
     }
 
-    /// Writes that a request begins; what is `Err` must not be carried out.
+    /// Writes the request record. After an error, the request must not be executed.
     pub async fn log_request(&self, record: &AuditRecord<'_>) -> Result<(), AuditError> {
         let (queued, _) = self.queue_request(record).await;
         self.wait_until_written(queued).await
     }
 
-    /// Only queues that a request begins, for [`AuditBroker::wait_until_written`]; and what [`AuditBroker::response`] can use again.
+    /// Queues the request record without waiting. The results are for [`AuditBroker::wait_until_written`] and [`AuditBroker::log_response`].
     pub(crate) async fn queue_request(
         &self,
         record: &AuditRecord<'_>,
@@ -402,6 +408,7 @@ impl AuditBroker {
         let devices = self.devices.load_full();
         let mut cached_records = Vec::new();
         let mut queued = QueuedAuditRecord::new(&METRICS.request);
+
         for (device_index, device) in devices.matching(record) {
             let formatter = device.formatter(&devices.headers);
             let format = || formatter.map(|formatter| formatter.format_record(record, None, None));
@@ -409,22 +416,23 @@ impl AuditBroker {
                 run_in_place_limited(record.fields.is_some_and(RequestFields::is_large), format)
                     .await;
             queued.add(device, formatted.as_ref()).await;
+
             let cacheable = formatted.filter(|formatted| {
                 formatted.bytes.len() <= MAX_CACHED_RECORD_BYTES && !formatted.is_truncated
             });
             cached_records.extend(cacheable.map(|formatted| (device_index, formatted)));
         }
-        let version = devices.version;
+
         (
             queued,
             CachedRequestRecords {
-                devices_version: version,
+                devices_version: devices.version,
                 records: cached_records,
             },
         )
     }
 
-    /// Writes what became of a request; what is `Err` must not be answered. `begun`: of the same request.
+    /// Writes the response record. After an error, the response must not be sent. `cached` must be from the same request.
     pub(crate) async fn log_response(
         &self,
         record: &AuditRecord<'_>,
@@ -434,6 +442,7 @@ impl AuditBroker {
         let devices = self.devices.load_full();
         let cached = cached.filter(|cached| cached.devices_version == devices.version);
         let mut queued = QueuedAuditRecord::new(&METRICS.response);
+
         for (device_index, device) in devices.matching(record) {
             let request_record = cached.and_then(|cached| cached.for_device(device_index));
             let formatter = device.formatter(&devices.headers);
@@ -441,7 +450,7 @@ impl AuditBroker {
                 .data
                 .is_some_and(|data| data.len() > LARGE_RESPONSE_BYTES)
                 || record.fields.is_some_and(RequestFields::is_large);
-            // It waits for no turn: the request may have committed, and its record must not be lost to the deadline.
+            // Does not wait for a CPU permit: the request may have committed, and its record must not be lost to the deadline.
             let format = || {
                 formatter.map(|formatter| {
                     formatter.format_record(record, Some(response), request_record)
@@ -450,10 +459,11 @@ impl AuditBroker {
             let formatted = run_in_place(is_large, format);
             queued.add(device, formatted.as_ref()).await;
         }
+
         self.wait_until_written(queued).await
     }
 
-    /// Returns when a device has the record, or none wants it.
+    /// Waits until one device has written the record. Succeeds at once if no device matches it.
     pub(crate) async fn wait_until_written(
         &self,
         queued: QueuedAuditRecord,
@@ -471,7 +481,7 @@ impl AuditBroker {
         Err(AuditError)
     }
 
-    /// Opens files and connections anew: for SIGHUP, after files were renamed.
+    /// Reopens files and connections. Called on SIGHUP, after log rotation.
     pub async fn reopen(&self) {
         let devices = self.devices.load_full();
         let writers = devices
@@ -482,11 +492,11 @@ impl AuditBroker {
     }
 }
 
-/// A record in the queues of the devices that have room for it. It is written whether somebody waits for that or not.
+/// A record in the queues of the devices that had room for it. It is written whether or not a task waits for it.
 #[must_use]
 pub(crate) struct QueuedAuditRecord {
     tickets: Vec<AuditWriteTicket>,
-    /// By any device.
+    /// Whether the record was meant for any device, even one that could not queue it.
     has_matching_device: bool,
     metrics: &'static measure::AuditRecordMetrics,
     started_at: Instant,
@@ -502,7 +512,7 @@ impl QueuedAuditRecord {
         }
     }
 
-    /// Nobody will wait for it. Unless it is written already, it counts as failed.
+    /// Gives up waiting. Unless the record is already written, the metrics count it as failed.
     pub(crate) fn abandon(self) {
         let is_written =
             |ticket: &AuditWriteTicket| ticket.is_written().now_or_never() == Some(true);
@@ -518,7 +528,7 @@ impl QueuedAuditRecord {
     }
 }
 
-/// Whether one is written: known as soon as one is, or all have failed.
+/// Returns `true` as soon as one device has written the record, and `false` when all have failed.
 async fn any_written(tickets: &[AuditWriteTicket]) -> bool {
     let mut pending: FuturesUnordered<_> =
         tickets.iter().map(AuditWriteTicket::is_written).collect();
@@ -530,11 +540,11 @@ async fn any_written(tickets: &[AuditWriteTicket]) -> bool {
     false
 }
 
-/// The records of a request's beginning, for each device that wanted it: that of its answer repeats most of them.
+/// The formatted request record for each matching device. The response record reuses most of it.
 pub(crate) struct CachedRequestRecords {
-    /// Of the devices. They are not held: one that is disabled lets go of its file at once.
+    /// The devices themselves are not referenced, so that a disabled one closes its file at once.
     devices_version: u64,
-    /// With the device's place among all: filters may choose other devices for the response.
+    /// Each with the index of its device, because filters may select other devices for the response.
     records: Vec<(usize, FormattedRecord)>,
 }
 
@@ -549,7 +559,7 @@ impl CachedRequestRecords {
 }
 
 impl ActiveAuditDevices {
-    /// Devices that get the record, with their places among all.
+    /// The devices that receive the record, with their indexes. A fallback device receives it if no other matches.
     fn matching(
         &self,
         record: &AuditRecord<'_>,
@@ -563,6 +573,7 @@ impl ActiveAuditDevices {
             }
             None => true,
         };
+
         let all = || self.all.iter().map(|device| &**device);
         let none_match = !all().any(|device| is_match(&device));
         let is_fallback = |device: &ActiveAuditDevice| {

@@ -1,7 +1,6 @@
 //! Audit records in Vault's format, so that existing tools can read them.
 //!
-//! In: the facts about a request and its answer, borrowed. Out: a JSON object for one device, with that device's hashes. What is empty, 0 or
-//! `false` is left out, as Vault does it.
+//! In: the borrowed details of a request and its response. Out: a JSON object for one device, with that device's hashes. Empty values, 0 and `false` are omitted, as in Vault.
 
 use std::{borrow::Cow, collections::BTreeMap, net::SocketAddr, ops::Range, sync::Arc};
 
@@ -22,9 +21,9 @@ use super::{
     settings::AuditFormat,
 };
 
-/// The data of a request, or of an answer, take at most so much of a record. What would take more is there as one hash.
+/// Size limit of the request data or the response data in a record. Larger data is recorded as one hash.
 const MAX_DATA_BYTES: usize = 1 << 20;
-/// No value of a truncated record is cut to less, bytes: a hash fits.
+/// No value of a truncated record is cut shorter than this, so that a hash fits.
 const MIN_VALUE_BYTES: usize = 128;
 /// Request headers that carry credentials. They are hashed whatever the operator has configured.
 const CREDENTIAL_HEADERS: [&str; 5] = [
@@ -34,141 +33,142 @@ const CREDENTIAL_HEADERS: [&str; 5] = [
     "x-vault-mfa",
     "x-vault-token",
 ];
-/// Callers whose part of a record a device keeps, and the longest such part, bytes.
+/// Number of formatted callers that each device caches.
 const CALLER_CACHE_CAPACITY: usize = 1024;
+/// A formatted caller that is longer is not cached.
 const MAX_CACHED_CALLER_BYTES: usize = 2048;
 
-/// A request.
+/// The details of a request, for its request record and its response record.
 #[derive(Clone, Copy, Default)]
 pub struct AuditRecord<'a> {
-    /// Now: milliseconds since the Unix epoch.
+    /// The current time, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// The request's id, which its answer has too.
+    /// The request ID, which the response has too.
     pub id: &'a str,
     /// See [`operation`].
     pub operation: &'a str,
     /// The path inside the namespace, without `/v1/`.
     pub path: &'a str,
-    /// What body or query say.
+    /// The fields of the body or the query string.
     pub fields: Option<&'a RequestFields>,
-    /// All the request's headers. Of them are written which the operator named.
+    /// All request headers. Only those that the operator has configured are recorded.
     pub headers: Option<&'a HeaderMap>,
-    /// Who sent it.
+    /// The client's address.
     pub client: Option<SocketAddr>,
-    /// Seconds for which the answer shall be wrapped.
+    /// The requested response-wrapping TTL, in seconds.
     pub wrap_ttl: u64,
-    /// The token that was shown, valid or not.
+    /// The token that the client presented, valid or not.
     pub client_token: &'a str,
-    /// Whose request it is. `None`: nobody's, or the token is not valid.
+    /// The authenticated caller; `None` without a valid token.
     pub auth: Option<AuditAuth<'a>>,
-    /// Given where `auth` is that of `client_token`: the same key stands for the same `auth`.
+    /// Cache key, set if `auth` describes `client_token`. Equal keys must imply equal `auth`.
     pub auth_key: Option<&'a AuthKey>,
-    /// Whether policies allow it; `None`: that was not asked.
+    /// Whether the policies allow the request; `None` if they were not evaluated.
     pub allowed: Option<bool>,
-    /// The policies that allow it.
+    /// The policies that allow the request.
     pub granted_by: &'a [String],
-    /// The mount it is for, if there is one.
+    /// The mount that the request is routed to, if any.
     pub mount: Option<AuditMount<'a>>,
     /// The namespace's path; empty is the root.
     pub namespace: &'a str,
-    /// Its id, unless it is the root.
+    /// The namespace's ID. Ignored for the root namespace.
     pub namespace_id: &'a str,
-    /// Why it is refused, if that is already known.
+    /// The reason for refusing the request, if that is already decided.
     pub error: &'a str,
 }
 
-/// A token's name in storage, the log index of its last write, and that of the last change of rights.
+/// A token's name in storage, the log index of its last write, and the log index of the last policy change.
 pub type AuthKey = (Arc<str>, u64, u64);
 
-/// A token: whose request it is, or what a login gives.
+/// The details of a token: the caller's, or one that a response issues.
 #[derive(Clone, Copy, Default)]
 pub struct AuditAuth<'a> {
     /// The token.
     pub client_token: &'a str,
-    /// Its accessor.
+    /// The token's accessor.
     pub accessor: &'a str,
-    /// For people.
+    /// The token's display name.
     pub display_name: &'a str,
-    /// All policies.
+    /// The token policies and the identity policies together.
     pub policies: &'a [String],
-    /// Those that the token has of its own.
+    /// Policies attached to the token itself.
     pub token_policies: &'a [String],
-    /// Those that it has through identity.
+    /// Policies that the token has through its entity.
     pub identity_policies: &'a [String],
-    /// What the auth method, or who made the token, says of it.
+    /// Metadata set by the auth method or by the token's creator.
     pub metadata: Option<&'a BTreeMap<String, String>>,
-    /// Whose it is.
+    /// The ID of the token's entity.
     pub entity_id: &'a str,
-    /// Path of its namespace, whose policies and entity these are; empty is the root.
+    /// Path of the token's namespace, to which its policies and entity belong; empty is the root.
     pub namespace: &'a str,
     /// Whether this login is the first one of its entity.
     pub entity_created: bool,
     /// `service` or `batch`.
     pub token_type: &'a str,
-    /// Seconds for which it was made.
+    /// The TTL at creation, in seconds.
     pub token_ttl: u64,
-    /// When it was made: milliseconds since the Unix epoch.
+    /// The creation time, in milliseconds since the Unix epoch.
     pub issue_time_ms: u64,
-    /// Uses that it is good for, of a new one, or that are left; 0: any number.
+    /// The use limit of a new token, or the remaining uses of the caller's; 0 is unlimited.
     pub uses: u64,
-    /// Whether it was made without the policy `default`.
+    /// Whether the token was created without the `default` policy.
     pub no_default_policy: bool,
 }
 
-/// A mount.
+/// The details of the mount that a request is routed to.
 #[derive(Clone, Copy, Default)]
 pub struct AuditMount<'a> {
-    /// With a slash at the end, as `auth/approle/`.
+    /// The full path with a trailing slash, such as `auth/approle/`.
     pub path: &'a str,
-    /// Its type.
+    /// The mount type.
     pub kind: &'a str,
-    /// It is version 2 of the KV engine.
+    /// Whether it is a KV version 2 engine.
     pub is_versioned: bool,
-    /// Its accessor.
+    /// The mount accessor.
     pub accessor: &'a str,
-    /// As the list of mounts has it: `running_plugin_version`.
+    /// The `running_plugin_version` that the mount list reports.
     pub version: &'a str,
-    /// Fields of requests that are written as they are.
+    /// Request fields that are not hashed: `audit_non_hmac_request_keys`.
     pub plain_request_keys: &'a [String],
-    /// Fields of answers that are written as they are.
+    /// Response fields that are not hashed: `audit_non_hmac_response_keys`.
     pub plain_response_keys: &'a [String],
 }
 
-/// An answer.
+/// The details of a response.
 #[derive(Clone, Copy, Default)]
 pub struct AuditResponse<'a> {
-    /// What stands under `data`: a JSON text. Of a wrapped answer too: it is not written then.
+    /// The JSON text of the `data` field. It is not recorded if the response is wrapped.
     pub data: Option<&'a [u8]>,
-    /// The token that it gives.
+    /// The token that the response issues.
     pub auth: Option<AuditAuth<'a>>,
-    /// The lease that it gives.
+    /// The ID of the lease that the response issues.
     pub lease_id: &'a str,
-    /// What is answered instead of all that.
+    /// The wrapping token that is returned in place of the fields above.
     pub wrapped: Option<AuditWrapInfo<'a>>,
-    /// For people.
+    /// Warnings for the client.
     pub warnings: &'a [String],
-    /// Why there is none.
+    /// The error message, if the request has failed.
     pub error: &'a str,
 }
 
-/// What is answered in the place of an answer that is wrapped.
+/// The details of the wrapping token that is returned in place of a wrapped response.
 #[derive(Clone, Copy, Default)]
 pub struct AuditWrapInfo<'a> {
     /// The wrapping token.
     pub token: &'a str,
-    /// Its accessor.
+    /// The wrapping token's accessor.
     pub accessor: &'a str,
-    /// Seconds for which it is valid.
+    /// The wrapping token's TTL, in seconds.
     pub ttl: u64,
     /// Milliseconds since the Unix epoch.
     pub creation_time_ms: u64,
-    /// Path of the request whose answer it holds.
+    /// Path of the request whose response is wrapped.
     pub creation_path: &'a str,
     /// Accessor of the token inside, if there is one.
     pub wrapped_accessor: &'a str,
 }
 
-/// Vault's name of an operation. `creates`: a write that makes what was not there.
+/// Vault's name of an operation. `creates` marks a write to something that does not exist yet.
 #[must_use]
 pub fn operation(operation: Operation, creates: bool) -> &'static str {
     match operation {
@@ -181,7 +181,7 @@ pub fn operation(operation: Operation, creates: bool) -> &'static str {
     }
 }
 
-/// What Vault counts clients by: the entity, or for a token without one its policies.
+/// The ID by which Vault counts clients: the entity ID, or for a token without an entity a hash of its policies.
 fn client_id(auth: &AuditAuth<'_>) -> String {
     if !auth.entity_id.is_empty() {
         return auth.entity_id.into();
@@ -225,16 +225,16 @@ impl<'a> AuditRecord<'a> {
     }
 }
 
-/// Writes records as one device wants them.
+/// Formats records with the settings and the salt of one device.
 pub(super) struct AuditFormatter<'d> {
     pub(super) hasher: &'d AuditHasher,
     pub(super) caller_cache: &'d AuditCallerCache,
     pub(super) format: &'d AuditFormat,
-    /// Names in lower case.
+    /// Keyed by lowercase name.
     pub(super) audited_headers: &'d BTreeMap<String, AuditedHeader>,
 }
 
-/// What one device writes of the callers that it has seen lately. No token is in there: a device that does not hash keeps nothing.
+/// One device's formatted fields of recent callers. It holds no plaintext token: a device with `log_raw` caches nothing.
 pub(super) struct AuditCallerCache(Cache<AuthKey, Arc<FormattedCaller>>);
 
 impl Default for AuditCallerCache {
@@ -243,24 +243,24 @@ impl Default for AuditCallerCache {
     }
 }
 
-/// What is the same in all records of a token's requests.
+/// The fields that are the same in all records of a token's requests.
 struct FormattedCaller {
-    /// Of `auth`, behind its `{`.
+    /// The `auth` object with its opening `{`, and without the closing one.
     fields: AuditBuffer,
     client_id: String,
     token_ids: HashedTokenIds,
 }
 
-/// A record as one device gets it.
+/// A record formatted for one device.
 pub(super) struct FormattedRecord {
     pub(super) bytes: AuditBuffer,
-    /// Whether values were cut so that the device can take it.
+    /// Whether values were truncated to fit the device's size limit.
     pub(super) is_truncated: bool,
-    /// Where the value of `time` is.
+    /// Position of the value of `time` in `bytes`.
     time: Range<usize>,
-    /// Where the fields are that say whose request it is.
+    /// Position of the caller's fields of `auth`.
     caller: Range<usize>,
-    /// Where the fields of `request` are.
+    /// Position of the fields of `request`.
     request: Range<usize>,
 }
 
@@ -272,7 +272,7 @@ impl FormattedRecord {
 }
 
 impl AuditFormatter<'_> {
-    /// A request; or, with `answer`, what became of it. What `first`, an earlier record of it for this device, has is not hashed again.
+    /// Formats a request record or, with `response`, a response record. The parts that `request_record` (this device's record of the same request) already has are copied, not hashed again.
     pub(super) fn format_record(
         &self,
         record: &AuditRecord<'_>,
@@ -282,7 +282,7 @@ impl AuditFormatter<'_> {
         let mut formatted = self.format_with_limit(record, response, request_record, None);
         let mut limit = self.format.max_record_bytes / 2;
         while formatted.bytes.len() > self.format.max_record_bytes && limit >= MIN_VALUE_BYTES {
-            // Without the cache of callers, which must neither give nor get a part of another length.
+            // Bypasses the caller cache, which must neither supply untruncated fields nor store truncated ones.
             let record = AuditRecord {
                 auth_key: None,
                 ..*record
@@ -293,7 +293,7 @@ impl AuditFormatter<'_> {
         formatted
     }
 
-    /// `limit`: the most bytes of any one value.
+    /// `limit` is the maximum size of each value, in bytes.
     fn format_with_limit(
         &self,
         record: &AuditRecord<'_>,
@@ -303,10 +303,13 @@ impl AuditFormatter<'_> {
     ) -> FormattedRecord {
         let mut bytes = AuditBuffer::with_capacity(2048);
         bytes.extend_from_slice(self.format.prefix.as_bytes());
-        let (mut time_range, mut caller, mut request) = (0..0, 0..0, 0..0);
+        let mut time_range = 0..0;
+        let mut caller = 0..0;
+        let mut request = 0..0;
+
         write_object(&mut bytes, limit, |out| {
             out.name("time");
-            // Both records have the time at which the request came.
+            // Both records have the time at which the request arrived.
             time_range = match request_record
                 .and_then(|request_record| request_record.bytes.get(request_record.time.clone()))
             {
@@ -319,10 +322,12 @@ impl AuditFormatter<'_> {
                 "request"
             };
             out.static_text("type", kind);
+
             let request_record = request_record.and_then(FormattedRecord::caller_and_request);
-            let formatted_caller = record.auth.as_ref().filter(|_| request_record.is_none());
-            let formatted_caller =
-                formatted_caller.map(|auth| self.formatted_caller(auth, record.auth_key, limit));
+            let formatted_caller = match (&record.auth, request_record) {
+                (Some(auth), None) => Some(self.formatted_caller(auth, record.auth_key, limit)),
+                _ => None,
+            };
             out.object("auth", |out| {
                 caller = out.capture_range(|out| match (&formatted_caller, request_record) {
                     (Some(formatted_caller), _) => {
@@ -331,7 +336,7 @@ impl AuditFormatter<'_> {
                     (None, Some((caller, _))) if record.auth.is_some() => {
                         out.raw(caller);
                     }
-                    // Of a login, whose it turned out to be.
+                    // For a login, the token that was issued.
                     (None, _) => match response.and_then(|response| response.auth.as_ref()) {
                         Some(auth) => {
                             self.write_auth(out, auth, &self.hash_token_ids(auth));
@@ -346,21 +351,25 @@ impl AuditFormatter<'_> {
                     });
                 }
             });
+
             out.object("request", |out| {
                 request = out.capture_range(|out| match request_record {
                     Some((_, request)) => out.raw(request),
                     None => self.write_request(out, record, formatted_caller.as_deref()),
                 });
             });
+
             if let Some(response) = response {
                 out.object("response", |out| self.write_response(out, record, response));
             }
+
             match response.map_or(record.error, |response| response.error) {
                 error if self.format.log_raw => out.text("error", error),
                 error => out.text("error", &errors::without_secrets(error)),
             }
             out.flag("truncated", limit.is_some());
         });
+
         FormattedRecord {
             bytes,
             is_truncated: limit.is_some(),
@@ -376,10 +385,11 @@ impl AuditFormatter<'_> {
         key: Option<&AuthKey>,
         limit: Option<usize>,
     ) -> Arc<FormattedCaller> {
-        let key = key.filter(|_| !self.format.log_raw);
+        let key = if self.format.log_raw { None } else { key };
         if let Some(caller) = key.and_then(|key| self.caller_cache.0.get(key)) {
             return caller;
         }
+
         let token_ids = self.hash_token_ids(auth);
         let mut fields = AuditBuffer::with_capacity(512);
         let out = &mut JsonObjectWriter::open(&mut fields, limit);
@@ -391,7 +401,10 @@ impl AuditFormatter<'_> {
             client_id: client_id(auth),
             token_ids,
         });
-        if let Some(key) = key.filter(|_| caller.fields.len() <= MAX_CACHED_CALLER_BYTES) {
+
+        if let Some(key) = key
+            && caller.fields.len() <= MAX_CACHED_CALLER_BYTES
+        {
             self.caller_cache.0.insert(key.clone(), Arc::clone(&caller));
         }
         caller
@@ -410,15 +423,17 @@ impl AuditFormatter<'_> {
         out.text("operation", record.operation);
         let mount = record.mount.unwrap_or_default();
         write_mount_fields(out, &mount, record.namespace, "mount_running_version");
+
         let is_request_token = |auth: AuditAuth<'_>| auth.client_token == record.client_token;
-        if let Some(FormattedCaller { token_ids, .. }) =
-            caller.filter(|_| record.auth.is_some_and(is_request_token))
+        if let Some(FormattedCaller { token_ids, .. }) = caller
+            && record.auth.is_some_and(is_request_token)
         {
             out.text("client_token", &token_ids.token);
             out.text("client_token_accessor", &token_ids.accessor);
         } else {
             out.text("client_token", &self.hash_secret(record.client_token));
         }
+
         out.object("namespace", |out| {
             out.text(
                 "id",
@@ -431,8 +446,9 @@ impl AuditFormatter<'_> {
             out.text("path", record.namespace);
         });
         out.text("path", record.path);
+
         if let Some(fields) = record.fields.filter(|fields| !fields.is_empty()) {
-            // A map of JSON values is always one.
+            // Serializing a map of JSON values cannot fail.
             let json = object_to_json_bytes(fields).unwrap_or_default();
             let rules = HashingRules {
                 non_hmac_keys: mount.plain_request_keys,
@@ -441,13 +457,14 @@ impl AuditFormatter<'_> {
             };
             self.write_data(out, &json, rules);
         }
+
         if let Some(client) = record.client {
             out.text("remote_address", &client.ip().to_canonical().to_string());
             out.number("remote_port", client.port().into());
         }
         out.number("wrap_ttl", record.wrap_ttl);
         if let Some(headers) = record.headers {
-            self.audited_headers(out, headers);
+            self.write_headers(out, headers);
         }
     }
 
@@ -463,6 +480,7 @@ impl AuditFormatter<'_> {
                 out.number("num_uses", auth.uses);
             });
         }
+
         let mount = record.mount.unwrap_or_default();
         write_mount_fields(
             out,
@@ -470,6 +488,7 @@ impl AuditFormatter<'_> {
             record.namespace,
             "mount_running_plugin_version",
         );
+
         if let Some(wrapped) = &response.wrapped {
             out.object("wrap_info", |out| {
                 out.number("ttl", wrapped.ttl);
@@ -484,6 +503,7 @@ impl AuditFormatter<'_> {
             });
             return;
         }
+
         if !response.lease_id.is_empty() {
             out.object("secret", |out| out.text("lease_id", response.lease_id));
         }
@@ -518,6 +538,7 @@ impl AuditFormatter<'_> {
         out.list("token_policies", auth.token_policies);
         out.list("identity_policies", auth.identity_policies);
         out.flag("no_default_policy", auth.no_default_policy);
+
         if let Some(metadata) = auth.metadata.filter(|metadata| !metadata.is_empty()) {
             // With `oauth2_metadata` these are the identity provider's tokens.
             let is_secret = |name: &String| name.starts_with("oauth2_");
@@ -533,6 +554,7 @@ impl AuditFormatter<'_> {
             }
             out.map("metadata", &metadata);
         }
+
         out.text("entity_id", auth.entity_id);
         out.text("namespace_path", auth.namespace);
         out.text("token_type", auth.token_type);
@@ -545,10 +567,10 @@ impl AuditFormatter<'_> {
         }
     }
 
-    fn audited_headers(&self, out: &mut JsonObjectWriter<'_>, request_headers: &HeaderMap) {
+    fn write_headers(&self, out: &mut JsonObjectWriter<'_>, request_headers: &HeaderMap) {
         let mut headers = BTreeMap::new();
         for (name, AuditedHeader { hmac }) in self.audited_headers {
-            // `hmac` holds for a device with `log_raw` too, as in Vault.
+            // `hmac` applies to a device with `log_raw` too, as in Vault.
             let is_hashed =
                 *hmac || !self.format.log_raw && CREDENTIAL_HEADERS.contains(&name.as_str());
             let values = request_headers.get_all(name).iter().map(|value| {
@@ -567,15 +589,15 @@ impl AuditFormatter<'_> {
         }
     }
 
-    /// Data that are too long, or not a JSON object, are written as one hash.
+    /// Writes the `data` field. Data that is too long, or not a JSON object, is written as one hash.
     fn write_data(&self, out: &mut JsonObjectWriter<'_>, json: &[u8], rules: HashingRules<'_>) {
         if json == b"{}" {
             return;
         }
         let hasher = (!self.format.log_raw).then_some(self.hasher);
         let is_written = json.starts_with(b"{")
-            && out.try_field("data", MAX_DATA_BYTES, |out, room| {
-                hash_json_values(json, HashingRules { hasher, ..rules }, out, room)
+            && out.try_field("data", MAX_DATA_BYTES, |out, max_len| {
+                hash_json_values(json, HashingRules { hasher, ..rules }, out, max_len)
             });
         if !is_written {
             out.object("data", |out| out.text("too_long", &self.hasher.hash(json)));
@@ -605,7 +627,7 @@ impl AuditFormatter<'_> {
     }
 }
 
-/// A token and its accessor, hashed once for all the places where they stand.
+/// A token and its accessor, hashed once for all fields that contain them.
 struct HashedTokenIds {
     token: Zeroizing<String>,
     accessor: String,

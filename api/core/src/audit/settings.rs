@@ -1,4 +1,4 @@
-//! Parses the options of an audit device. In: the options as strings. Out: settings, or an error in Vault's words.
+//! Parses the options of an audit device. In: the options as strings. Out: settings, or an error with Vault's text.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
@@ -9,50 +9,50 @@ use super::{
     filter::AuditFilter,
 };
 
-/// Longer ones could smuggle something else than records into a file.
+/// Maximum length of a prefix or a syslog tag. A longer one could inject content other than records into a file.
 pub(super) const MAX_PREFIX_LEN: usize = 32;
 /// The largest payload of a UDP datagram over IPv4, bytes.
 const MAX_UDP_BYTES: usize = 65_507;
 /// Bytes of a datagram to syslog: less than the default send buffer of a Unix socket on Linux, 212,992.
 const MAX_SYSLOG_BYTES: usize = 200_000;
 
-/// A device.
+/// The parsed options of an audit device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AuditDeviceSettings {
     pub(super) target: AuditTarget,
     pub(super) format: AuditFormat,
-    /// Whose records it gets; `None`: everybody's.
+    /// Selects the device's records; `None` selects all.
     pub(super) filter: Option<AuditFilter>,
-    /// Whether it gets what no other device wants.
+    /// Whether it receives the records that no other device matches.
     pub(super) is_fallback: bool,
 }
 
-/// How a device's records look.
+/// The options that determine the format of a device's records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AuditFormat {
-    /// Secrets are written as they are.
+    /// Secrets are written in plaintext.
     pub(super) log_raw: bool,
     pub(super) hash_accessors: bool,
-    /// Of lists, only how long they are.
+    /// List responses are recorded as their lengths only.
     pub(super) elide_lists: bool,
-    /// Stands in front of every record.
+    /// Written in front of every record.
     pub(super) prefix: String,
-    /// A record of more bytes is truncated: the target, or `verify`, could not take it.
+    /// A longer record is truncated, because the target or `verify` could not handle it.
     pub(super) max_record_bytes: usize,
 }
 
-/// Where records go.
+/// The destination of a device's records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum AuditTarget {
     File {
         path: PathBuf,
-        /// `None`: as it is, or for its owner alone if it is new.
+        /// `None` leaves an existing file's mode unchanged, and creates a new file with mode 0600.
         mode: Option<u32>,
     },
     Stdout,
     Discard,
     Syslog {
-        /// Facility and severity, as they stand in front of a message.
+        /// Facility and severity, encoded as in the header of a syslog message.
         priority: u8,
         tag: String,
     },
@@ -64,7 +64,7 @@ pub(super) enum AuditTarget {
 }
 
 impl AuditTarget {
-    /// Its name in the server log.
+    /// The target's name in the server log.
     pub(super) fn destination(&self) -> String {
         match self {
             Self::File { path, .. } => path.display().to_string(),
@@ -99,6 +99,7 @@ impl AuditDeviceSettings {
             "socket" => options.socket_target()?,
             _ => return Err(format!("unknown backend type: {kind:?}")),
         };
+
         match options.get("format") {
             None | Some("json") => {}
             Some("jsonx") => {
@@ -106,6 +107,7 @@ impl AuditDeviceSettings {
             }
             Some(format) => return Err(format!("unknown format type {format:?}")),
         }
+
         let prefix = options.get("prefix").unwrap_or_default();
         let is_printable = |byte: u8| byte == b' ' || byte.is_ascii_graphic();
         if prefix.len() > MAX_PREFIX_LEN || !prefix.bytes().all(is_printable) {
@@ -113,6 +115,7 @@ impl AuditDeviceSettings {
                 "prefix must be at most {MAX_PREFIX_LEN} printable ASCII characters"
             ));
         }
+
         let filter = options.get("filter").map(AuditFilter::parse).transpose();
         let max_record = target.max_line_bytes() - LINE_OVERHEAD_BYTES;
         let settings = Self {
@@ -127,6 +130,7 @@ impl AuditDeviceSettings {
             filter: filter.map_err(|reason| format!("invalid filter: {reason}"))?,
             is_fallback: options.flag("fallback", false)?,
         };
+
         if settings.is_fallback && settings.filter.is_some() {
             return Err("cannot configure a fallback device with a filter".to_owned());
         }
@@ -158,12 +162,16 @@ impl<'o> AuditDeviceOptions<'o> {
         let Some(text) = self.get(name) else {
             return Ok(default);
         };
-        let flag = fields::parse_bool(text).filter(|_| !text.is_empty());
-        flag.ok_or_else(|| format!("strconv.ParseBool: parsing {text:?}: invalid syntax"))
+        match fields::parse_bool(text) {
+            Some(flag) if !text.is_empty() => Ok(flag),
+            Some(_) | None => Err(format!(
+                "strconv.ParseBool: parsing {text:?}: invalid syntax"
+            )),
+        }
     }
 
     fn file_target(&self) -> Result<AuditTarget, String> {
-        // `path` is what the option was once called.
+        // `path` is the option's former name.
         let path = self.get("file_path").or_else(|| self.get("path"));
         let path = path.filter(|path| !path.is_empty());
         let path = path.ok_or("file_path is required")?;
@@ -173,7 +181,7 @@ impl<'o> AuditDeviceOptions<'o> {
                 .filter(|mode| *mode <= 0o7777);
             mode.ok_or_else(|| format!("strconv.ParseUint: parsing {text:?}: invalid syntax"))
         });
-        // Nobody executes a log. 0 leaves the file's mode alone.
+        // A log file is never executable. Mode 0 leaves the file's mode unchanged.
         let mode = mode.transpose()?.map(|mode| mode & 0o666);
         Ok(match path {
             _ if path.eq_ignore_ascii_case("stdout") => AuditTarget::Stdout,

@@ -1,12 +1,11 @@
-//! Where a device's lines go: a file, standard output, syslog or a socket.
+//! Writes a device's lines to a file, standard output, syslog or a socket.
 //!
 //! Everything here blocks: it runs on the device's own thread.
 //!
 //! Invariants
 //! - A line counts as written when the kernel has all of it.
 //! - A file that holds something other than audit records is never appended to, and its mode is never changed.
-//! - The hash chain goes on where it was: across errors, a new file, and restarts, after which the last line is looked for in the file, or in the
-//!   one that it was renamed to.
+//! - The hash chain continues across errors, a new file, and restarts. After a restart, the last line is read from the file, or from the one that it was rotated to.
 
 use std::{
     fmt::Write as _,
@@ -36,22 +35,22 @@ use super::{
 };
 
 const SYSLOG_SOCKET_PATH: &str = "/dev/log";
-/// What every record begins with, behind the prefix.
+/// The start of every record, after the prefix.
 const RECORD_START: &str = r#"{"time":"#;
 /// Bytes at the start of a file that are searched for a record.
 const HEAD_SCAN_BYTES: u64 = 64 << 10;
-/// Files beside an empty one that are looked at for the one before it.
+/// Maximum number of directory entries that are searched for the rotated predecessor of an empty file.
 const MAX_SIBLINGS: usize = 10_000;
-/// Whenever so many bytes have been written to a file, the kernel is told that they need not stay in memory.
+/// After this many bytes have been written to a file, the kernel is advised to drop them from the page cache.
 const PAGE_CACHE_RELEASE_BYTES: u64 = 2 << 20;
 
-/// A device's far end.
+/// A device's output, and the state of its hash chain.
 pub(super) struct AuditSink {
     target: AuditTarget,
     output: Option<SinkOutput>,
-    /// The last line; `None`: it was not looked for yet.
+    /// The link of the last written line; `None` until the first open has searched for it.
     last_link: Option<ChainLink>,
-    /// Where lines are put together; empty between writes.
+    /// Scratch space for assembling lines; empty between writes.
     line_buffer: Vec<u8>,
 }
 
@@ -61,7 +60,7 @@ type SendLine = Box<dyn Fn(&[u8]) -> io::Result<usize> + Send>;
 enum SinkOutput {
     File {
         file: File,
-        /// The last line has no end: whoever wrote it was killed, or the disk was full.
+        /// The last line has no line break, because its writer was killed or the disk was full.
         is_torn: bool,
         /// Bytes written since [`release_page_cache`].
         unreleased_bytes: u64,
@@ -82,16 +81,16 @@ impl AuditSink {
         }
     }
 
-    /// Whether something can be written there, without writing anything.
+    /// Checks that the target can be opened, without writing anything.
     pub(super) fn probe(target: &AuditTarget) -> io::Result<()> {
         SinkOutput::new(target).map(drop)
     }
 
-    /// Writes a line for each record. Gives how many are written; and why not all, if so.
+    /// Writes a line for each record. Returns how many were written, and the error if not all were.
     pub(super) fn write(&mut self, records: &[&[u8]]) -> (usize, io::Result<()>) {
         let mut written = 0;
         let mut result = Ok(());
-        // A second time because a connection may have been closed, or a file moved to where nothing can be written.
+        // Retries once, because a connection may have been closed, or a file moved to where nothing can be written.
         for _ in 0..2 {
             let (count, outcome) = self.write_once(records.get(written..).unwrap_or_default());
             written += count;
@@ -107,7 +106,7 @@ impl AuditSink {
     fn write_once(&mut self, records: &[&[u8]]) -> (usize, io::Result<()>) {
         let mut text = mem::take(&mut self.line_buffer);
         let outcome = self.chain_and_send(&mut text, records);
-        // It has not grown while it held lines: there is no other copy.
+        // The buffer did not reallocate while it held lines, so there is no other copy to wipe.
         text.as_mut_slice().zeroize();
         text.clear();
         text.shrink_to(2 * BATCH_BYTES);
@@ -120,6 +119,7 @@ impl AuditSink {
             Ok(opened) => opened,
             Err(error) => return (0, Err(error)),
         };
+
         let line_sizes = records
             .iter()
             .map(|record| record.len() + chain::LINE_OVERHEAD_BYTES);
@@ -130,6 +130,7 @@ impl AuditSink {
             let link = previous.append(record, text);
             lines.push((text.len(), link));
         }
+
         let (sent, result) = output.send(text, &lines);
         let complete_lines = lines.iter().take_while(|(end, _)| *end <= sent).count();
         if let Some((_, link)) = lines.into_iter().take(complete_lines).next_back() {
@@ -139,7 +140,7 @@ impl AuditSink {
     }
 
     fn ensure_open(&mut self) -> io::Result<(&mut SinkOutput, &mut ChainLink)> {
-        // A deleted file, and a connection that the receiver has closed, take a write and keep nothing.
+        // A deleted file, and a connection that the receiver has closed, accept a write and lose it.
         let is_gone = match &self.output {
             Some(SinkOutput::File { file, .. }) => file.metadata()?.nlink() == 0,
             Some(SinkOutput::Tcp(stream)) => is_closed(stream)?,
@@ -150,6 +151,7 @@ impl AuditSink {
         if is_gone {
             self.output = None;
         }
+
         let output = match &mut self.output {
             Some(output) => output,
             closed @ None => {
@@ -161,6 +163,7 @@ impl AuditSink {
                 closed.insert(output)
             }
         };
+
         let last_link = match &mut self.last_link {
             Some(last_link) => last_link,
             unknown @ None => unknown.insert(find_last_link(&self.target)?),
@@ -168,7 +171,7 @@ impl AuditSink {
         Ok((output, last_link))
     }
 
-    /// Opens a file or connection anew.
+    /// Closes and reopens the file or connection.
     pub(super) fn reopen(&mut self) -> io::Result<()> {
         self.output = None;
         self.ensure_open().map(drop)
@@ -189,7 +192,7 @@ impl SinkOutput {
                 let socket = UnixDatagram::unbound()?;
                 socket.connect(SYSLOG_SOCKET_PATH)?;
                 let mut header = String::new();
-                // Writing to a `String` cannot fail. Whoever receives it adds the time.
+                // Writing to a `String` cannot fail. The syslog daemon adds the time.
                 let _ = write!(header, "<{priority}>{tag}[{}]: ", std::process::id());
                 Self::Datagrams(Box::new(move |line| {
                     let line = line.strip_suffix(b"\n").unwrap_or(line);
@@ -204,7 +207,7 @@ impl SinkOutput {
         })
     }
 
-    /// Gives how many bytes of `text` are written. `lines`: where each ends.
+    /// Returns how many bytes of `text` were written. `lines` has the end offset of each line.
     fn send(&mut self, text: &[u8], lines: &[(usize, ChainLink)]) -> (usize, io::Result<()>) {
         match self {
             Self::Discard => (text.len(), Ok(())),
@@ -213,12 +216,13 @@ impl SinkOutput {
             Self::File {
                 file,
                 is_torn,
-                unreleased_bytes: cached,
+                unreleased_bytes,
             } => {
-                if *cached >= PAGE_CACHE_RELEASE_BYTES {
-                    release_page_cache(file, mem::take(cached));
+                if *unreleased_bytes >= PAGE_CACHE_RELEASE_BYTES {
+                    release_page_cache(file, mem::take(unreleased_bytes));
                 }
-                *cached += text.len() as u64;
+                *unreleased_bytes += text.len() as u64;
+
                 if *is_torn {
                     if let (_, Err(error)) = write_all_counting(file, b"\n") {
                         return (0, Err(error));
@@ -242,14 +246,13 @@ impl SinkOutput {
     }
 }
 
-/// Has the kernel begin to write the last `fresh` bytes of a file out, and drop from memory those before them, which are on the disk by now.
-/// A log would otherwise push what the node reads out of the page cache, and pages that were just freed cost half as much to fill.
+/// Advises the kernel to start writing back the last `new_bytes` of a file, and to drop the earlier pages, which are on disk by now. A log would otherwise evict the node's data from the page cache, and pages that were just freed cost half as much to fill.
 fn release_page_cache(mut file: &File, new_bytes: u64) {
-    // Pipes and devices have no pages, and advice that is not taken does no harm.
+    // Pipes and devices have no pages, and ignored advice does no harm.
     let Ok(end) = file.stream_position() else {
         return;
     };
-    // Not the last pages, which are written to next. Each of the others is named several times: one that is not on the disk yet stays.
+    // Excludes the last pages, which are written next. The ranges of successive calls overlap, because the kernel keeps a page that is still dirty.
     let end = end - end % PAGE_CACHE_RELEASE_BYTES;
     let start = end.saturating_sub(new_bytes + 3 * PAGE_CACHE_RELEASE_BYTES);
     if let Some(length) = NonZero::new(end - start) {
@@ -257,7 +260,7 @@ fn release_page_cache(mut file: &File, new_bytes: u64) {
     }
 }
 
-/// As `write_all`, but says how far it got.
+/// Like `write_all`, but also returns the number of bytes written.
 fn write_all_counting(writer: &mut impl Write, text: &[u8]) -> (usize, io::Result<()>) {
     let mut sent = 0;
     while let Some(rest @ [_, ..]) = text.get(sent..) {
@@ -271,7 +274,7 @@ fn write_all_counting(writer: &mut impl Write, text: &[u8]) -> (usize, io::Resul
     (sent, writer.flush())
 }
 
-/// Whether the receiver has closed the connection. What it has sent is dropped.
+/// Whether the receiver has closed the connection. Any data that it has sent is discarded.
 fn is_closed(mut stream: &TcpStream) -> io::Result<bool> {
     stream.set_nonblocking(true)?;
     let mut received = [0; 4096];
@@ -326,6 +329,7 @@ fn open_file(path: &Path, mode: Option<u32>) -> io::Result<File> {
             .mode(0o700)
             .create(folder)?;
     }
+
     let mut options = OpenOptions::new();
     let options = options
         .append(true)
@@ -336,8 +340,8 @@ fn open_file(path: &Path, mode: Option<u32>) -> io::Result<File> {
     if !metadata.is_file() {
         return Ok(file);
     }
-    // Checked on every node, at every opening: neither an operator nor whoever can place a link in the log directory may damage
-    // another file that the server can write.
+
+    // Checked on every node, at every open: neither an operator nor anyone who can place a link in the log directory may damage another file that the server can write.
     let reader = File::open(path)?;
     if !is_same_inode(&metadata, &reader.metadata()?) {
         return Err(io::Error::other(
@@ -349,6 +353,7 @@ fn open_file(path: &Path, mode: Option<u32>) -> io::Result<File> {
             "the file contains data other than audit records",
         ));
     }
+
     if let Some(mode) = mode {
         file.set_permissions(fs::Permissions::from_mode(mode))?;
     }
@@ -374,8 +379,7 @@ fn is_stdout_or_stderr(file: &Metadata) -> bool {
         .any(|output| is_same_inode(output, file))
 }
 
-/// Waits a moment until whoever had the file before (this server before it was sealed, or the process before it) has finished its last lines, so
-/// that there is one chain. Files that cannot be locked are used without.
+/// Waits briefly until the file's previous writer (this server before it was sealed, or the previous process) has finished its last lines, so that there is one chain. A file that cannot be locked is used without a lock.
 fn lock_file(file: &File) {
     for _ in 0..50 {
         match file.try_lock() {
@@ -386,7 +390,7 @@ fn lock_file(file: &File) {
     tracing::warn!("another writer uses the same audit file, so its hash chain cannot be verified");
 }
 
-/// The end of a file, as much as holds a line; nothing if it is no regular one.
+/// Reads the last `max_bytes` of a file. Returns no bytes if it is missing or not a regular file.
 fn read_tail(path: &Path, max_bytes: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     let metadata = match fs::metadata(path) {
         Ok(metadata) if metadata.is_file() => metadata,
@@ -397,7 +401,7 @@ fn read_tail(path: &Path, max_bytes: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     read_range(&File::open(path)?, start..metadata.len())
 }
 
-/// Fewer bytes if the file ends before. They are plaintext if the device has `log_raw`.
+/// Reads `range`, or less if the file ends earlier. The bytes are plaintext if the device has `log_raw`.
 fn read_range(mut file: &File, range: Range<u64>) -> io::Result<Zeroizing<Vec<u8>>> {
     let length = range.end.saturating_sub(range.start);
     let capacity = usize::try_from(length).unwrap_or_default();
@@ -414,7 +418,7 @@ fn has_torn_last_line(target: &AuditTarget) -> io::Result<bool> {
     Ok(!matches!(read_tail(path, 1)?.last(), None | Some(b'\n')))
 }
 
-/// Whether a regular file is empty or holds records, ours or Vault's; or what a crash has left of the first ones.
+/// Whether a regular file is empty, holds records of Strongroom or Vault, or holds what a crash has left of its first records.
 fn is_audit_log(file: &File) -> io::Result<bool> {
     let contains = |text: &[u8], part: &str| memmem::find(text, part.as_bytes()).is_some();
     let has_record = |text: &[u8]| {
@@ -435,7 +439,7 @@ fn is_audit_log(file: &File) -> io::Result<bool> {
     Ok(is_blank || has_record(&tail))
 }
 
-/// What the next line follows.
+/// Finds the link to which the next line is chained.
 fn find_last_link(target: &AuditTarget) -> io::Result<ChainLink> {
     let AuditTarget::File { path, .. } = target else {
         return Ok(ChainLink::GENESIS);
@@ -449,8 +453,7 @@ fn find_last_link(target: &AuditTarget) -> io::Result<ChainLink> {
     Ok(last.unwrap_or(ChainLink::GENESIS))
 }
 
-/// The last line of the newest file beside `path` that has its name with something behind: `audit.log.1`, `audit.log-20270101`. That is what
-/// becomes of a file that is rotated while the server is sealed or stopped.
+/// The last link of the newest sibling of `path` whose name is that of `path` with a suffix, such as `audit.log.1` or `audit.log-20270101`. This finds a file that was rotated while the server was sealed or stopped.
 fn last_link_of_rotated_file(path: &Path) -> Option<ChainLink> {
     let name = path.file_name()?.to_str()?;
     let folder = path
@@ -458,7 +461,7 @@ fn last_link_of_rotated_file(path: &Path) -> Option<ChainLink> {
         .filter(|folder| !folder.as_os_str().is_empty());
     let siblings = fs::read_dir(folder.unwrap_or_else(|| Path::new("."))).ok()?;
     let siblings = siblings.take(MAX_SIBLINGS).filter_map(Result::ok);
-    let newest = siblings
+    let (_, newest) = siblings
         .filter(|sibling| {
             let sibling = sibling.file_name();
             let suffix = sibling
@@ -468,5 +471,5 @@ fn last_link_of_rotated_file(path: &Path) -> Option<ChainLink> {
         })
         .filter_map(|sibling| Some((sibling.metadata().ok()?.modified().ok()?, sibling.path())))
         .max()?;
-    chain::last_intact_link(&read_tail(&newest.1, MAX_LINE_BYTES).ok()?)
+    chain::last_intact_link(&read_tail(&newest, MAX_LINE_BYTES).ok()?)
 }

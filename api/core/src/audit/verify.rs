@@ -1,9 +1,8 @@
-//! Finds out whether files of an audit device are as they were written: `strongroom audit verify`.
+//! Verifies the hash chain of an audit device's files: `strongroom audit verify`.
 //!
 //! In: the files of one device of one node, the oldest first. Out: what is missing or changed, and where.
 //!
-//! What it cannot know is whether something is missing after the last line. The last hash tells: compare it with what a later run starts from,
-//! or with a copy elsewhere.
+//! It cannot detect records that are missing after the last line. For that, compare the last hash with the one that a later run starts from, or with a copy stored elsewhere.
 
 use std::{
     fmt,
@@ -15,47 +14,47 @@ use super::{
     hash::hex_as_str,
 };
 
-/// So many findings are told one by one.
+/// Maximum number of findings that are reported individually.
 const MAX_FINDINGS: usize = 100;
 
-/// What became of a file's lines.
+/// The kind of damage found at a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuditFindingKind {
     /// Records with these numbers are missing before the line.
     Missing {
-        /// The first.
+        /// Number of the first missing record.
         from: u64,
-        /// The last.
+        /// Number of the last missing record.
         to: u64,
     },
-    /// The line is not as it was written.
+    /// The line's content does not match its hash.
     Changed,
-    /// The line follows another record than the one before it, which has the right number: that one was put in its place.
+    /// The preceding record has the right number but not the hash that this line refers to, so it was replaced.
     Replaced,
-    /// The line does not come after the one before it: lines or files were swapped, or are there twice.
+    /// The line is out of order: lines or files were swapped or duplicated.
     Misplaced {
-        /// Its number.
+        /// The record number of the line.
         number: u64,
-        /// The number of the line before it.
+        /// The record number of the preceding line.
         after: u64,
     },
-    /// A new chain begins: the device did not find what it wrote before.
+    /// A new chain begins, because the device did not find its previous records.
     Restarted,
-    /// From this line to that are not hash-chained records: others wrote them, or they were cut off when the server was killed or the disk full.
+    /// A run of lines that are not hash-chained records: another program wrote them, or they were cut off when the server was killed or the disk was full.
     Foreign {
         /// The last such line.
         to: u64,
     },
 }
 
-/// Something that is not as it was written.
+/// A place where the files differ from what the device wrote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditFinding {
     /// Name of the file.
     pub file: String,
-    /// From 1.
+    /// The line number, starting at 1.
     pub line: u64,
-    /// What.
+    /// The kind of damage.
     pub what: AuditFindingKind,
 }
 
@@ -99,32 +98,32 @@ impl fmt::Display for AuditFinding {
     }
 }
 
-/// What the files hold.
+/// The result of verifying a device's files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuditVerifyReport {
-    /// Records, whole or not.
+    /// The number of records, intact or not.
     pub records: u64,
     /// The first record's number. If it is not 1, older files were not given.
     pub first: u64,
     /// The last record's number.
     pub last: u64,
-    /// The last record's hash, which vouches for all before it; empty if there is none.
+    /// The last record's hash, which covers all earlier records; empty if there is none.
     pub hash: String,
-    /// What is not as it was written, in order; the first hundred.
+    /// The first hundred findings, in order.
     pub findings: Vec<AuditFinding>,
-    /// How many more there are.
+    /// The number of further findings that `findings` omits.
     pub more: u64,
 }
 
 impl AuditVerifyReport {
-    /// Whether everything is as it was written.
+    /// Whether there are no findings.
     #[must_use]
     pub fn is_intact(&self) -> bool {
         self.findings.is_empty()
     }
 
     fn add(&mut self, file: &str, line: u64, kind: AuditFindingKind) {
-        // Foreign lines in a row are one finding.
+        // Consecutive foreign lines are one finding.
         if let (AuditFindingKind::Foreign { .. }, Some(last)) = (&kind, self.findings.last_mut())
             && let AuditFindingKind::Foreign { to } = &mut last.what
             && last.file == file
@@ -152,6 +151,7 @@ impl fmt::Display for AuditVerifyReport {
         if self.more > 0 {
             writeln!(f, "and {} more", self.more)?;
         }
+
         let Self {
             records,
             first,
@@ -174,13 +174,14 @@ impl fmt::Display for AuditVerifyReport {
     }
 }
 
-/// Reads files of one device of one node, the oldest first, each with its name.
+/// Verifies the files of one device of one node. `files` yields each name with its reader, the oldest first.
 pub fn verify<R: BufRead>(
     files: impl IntoIterator<Item = (String, R)>,
 ) -> io::Result<AuditVerifyReport> {
     let mut report = AuditVerifyReport::default();
     let mut last: Option<ChainLink> = None;
     let mut text = Vec::new();
+
     for (name, mut file) in files {
         for line_number in 1.. {
             text.clear();
@@ -188,6 +189,7 @@ pub fn verify<R: BufRead>(
             if (&mut file).take(max_bytes).read_until(b'\n', &mut text)? == 0 {
                 break;
             }
+
             let text = text.strip_suffix(b"\n").unwrap_or(&text);
             let Some(line) = ChainedLine::parse(text) else {
                 report.add(
@@ -197,6 +199,7 @@ pub fn verify<R: BufRead>(
                 );
                 continue;
             };
+
             if let Some(last) = &last {
                 if let Some(kind) = check_link(last, &line) {
                     report.add(&name, line_number, kind);
@@ -211,13 +214,15 @@ pub fn verify<R: BufRead>(
             last = Some(line.link());
         }
     }
+
     if let Some(ChainLink { number, hash }) = last {
-        (report.last, report.hash) = (number, hex_as_str(&hash).to_owned());
+        report.last = number;
+        report.hash = hex_as_str(&hash).to_owned();
     }
     Ok(report)
 }
 
-/// What is wrong between a line and the one before it.
+/// Checks that `line` directly follows `last`, and returns the finding if it does not.
 fn check_link(last: &ChainLink, line: &ChainedLine) -> Option<AuditFindingKind> {
     let next = last.number.saturating_add(1);
     if line.number == 1 && line.previous == ChainLink::GENESIS.hash {

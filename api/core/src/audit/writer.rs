@@ -1,11 +1,10 @@
-//! A device's queue, and the thread that writes what is in it.
+//! A device's queue of records, and the thread that writes them.
 //!
-//! Records that come together form a *batch*. A task for each batch wakes the thread, keeps the time, and tells those who wait: none of
-//! that is done for every request, or left undone when a client goes away.
+//! Records that arrive together form a *batch*. One task per batch wakes the thread, enforces the timeout, and notifies the waiting requests. So none of that is done for every request, or left undone when a client disconnects.
 //!
 //! Invariants
-//! - The queue is bounded by the bytes in it.
-//! - A device that takes nothing any more holds up no request for longer than one patience.
+//! - The queue is bounded in bytes.
+//! - A device that is stuck delays no request for longer than one write timeout.
 
 use std::{
     collections::VecDeque,
@@ -30,25 +29,25 @@ use super::{
     sink::AuditSink,
 };
 
-/// Bytes that may wait: a hundred times what a full batch has, and a few records of the largest size.
+/// Capacity of the queue: about a hundred full batches, or a few records of the largest size.
 const MAX_QUEUE_BYTES: usize = 32 << 20;
-/// What a record takes besides its text, bytes, generously.
+/// A generous estimate of the memory that a queued record takes besides its text.
 const RECORD_OVERHEAD_BYTES: usize = 256;
-/// For this part of the patience a batch takes more records, and room is waited for.
+/// A batch accepts more records, and a request waits for space, for the write timeout divided by this.
 const SHORT_WAIT_DIVISOR: u32 = 10;
 
-/// The near end of a device. The thread ends, after its last line, when this is dropped.
+/// The handle of a device's writer thread. When it is dropped, the thread writes the queued records and exits.
 pub(super) struct AuditWriter {
     shared: Arc<AuditWriterShared>,
     thread: Thread,
-    /// For a batch, from its first record on.
+    /// Applies to each batch, measured from its first record.
     write_timeout: Duration,
 }
 
 #[derive(Default)]
 struct AuditWriterShared {
     queue: Mutex<AuditQueue>,
-    /// Told when a batch has left the queue.
+    /// Notified when a batch has left the queue.
     space_available: Notify,
     /// See [`AuditWriter::is_failing`].
     is_failing: AtomicBool,
@@ -57,26 +56,32 @@ struct AuditWriterShared {
 #[derive(Default)]
 struct AuditQueue {
     batches: VecDeque<AuditBatch>,
-    /// Bytes of the batches that wait or are being written.
+    /// Bytes of the batches that are queued or being written.
     queued_bytes: usize,
     /// An empty buffer for the next batch.
     spare_buffer: AuditBuffer,
-    /// Somebody has waited for room in vain, and nothing was written since.
+    /// A wait for space has timed out, and no batch has finished since.
     is_stuck: bool,
     is_closed: bool,
 }
 
 struct AuditBatch {
     started_at: Instant,
-    /// Its records, one behind the other.
+    /// The records, concatenated.
     records: AuditBuffer,
     lengths: Vec<usize>,
-    /// It has none, and the file or connection is opened anew: that may block, and records that are written must not wait for it.
+    /// Marks an empty batch that reopens the file or connection. That may block, and records that are already written must not wait for it.
     is_reopen: bool,
-    /// Tells its task how many of them are written.
+    /// Sends the number of written records from the thread to the batch's task.
     written_tx: oneshot::Sender<usize>,
-    /// The same as the task tells it; 0 if it took too long.
+    /// The number of written records as the task publishes it; 0 after a timeout.
     written: Arc<SetOnce<usize>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BatchKind {
+    Records,
+    Reopen,
 }
 
 impl AuditWriterShared {
@@ -85,22 +90,22 @@ impl AuditWriterShared {
     }
 }
 
-/// A record in a queue. It is written whether somebody waits for that or not.
+/// A handle to a queued record. The record is written whether or not a task waits for it.
 pub(super) struct AuditWriteTicket {
     written: Arc<SetOnce<usize>>,
-    /// Records before it in its batch.
+    /// The record's index in its batch.
     position: usize,
 }
 
 impl AuditWriteTicket {
-    /// Whether the device has taken the record within its patience.
+    /// Waits for the outcome: whether the device has written the record within the write timeout.
     pub(super) async fn is_written(&self) -> bool {
         *self.written.wait().await > self.position
     }
 }
 
 impl AuditWriter {
-    /// `name` is for the log.
+    /// Starts the writer thread. `name` identifies the device in the server log.
     pub(super) fn start(
         name: &str,
         target: AuditTarget,
@@ -124,12 +129,12 @@ impl AuditWriter {
         })
     }
 
-    /// Whether it took no record of its last batch in time, or could not be reopened since. Only a written record ends that.
+    /// Whether the device wrote no record of its last batch in time, or has failed to reopen since. Only a written record clears this.
     pub(super) fn is_failing(&self) -> bool {
         self.shared.is_failing.load(Ordering::Relaxed)
     }
 
-    /// Has it count as failing until it has taken a record.
+    /// Marks the device as failing until it has written a record.
     pub(super) fn mark_failing(&self) {
         self.shared.is_failing.store(true, Ordering::Relaxed);
     }
@@ -139,7 +144,7 @@ impl AuditWriter {
         self.shared.queue().queued_bytes == 0
     }
 
-    /// Puts a record into the queue; `None`: there is no room.
+    /// Queues a record. Returns `None` if the queue stays full.
     pub(super) async fn enqueue(&self, record: &[u8]) -> Option<AuditWriteTicket> {
         let ticket = match self.try_enqueue(record) {
             Some(ticket) => Some(ticket),
@@ -151,21 +156,21 @@ impl AuditWriter {
         ticket
     }
 
-    /// Opens the file or connection anew, behind what is in the queue.
+    /// Reopens the file or connection after the queued records are written.
     pub(super) async fn reopen(&self) {
         let reopened = {
             let mut queue = self.shared.queue();
-            // Not one more for every signal: the queue is bounded.
+            // Repeated signals share one batch, so that the queue stays bounded.
             if let Some(last) = queue.batches.back().filter(|last| last.is_reopen) {
                 Arc::clone(&last.written)
             } else {
-                let batch = self.start_batch(AuditBuffer::default(), true);
+                let batch = self.start_batch(AuditBuffer::default(), BatchKind::Reopen);
                 let reopened = Arc::clone(&batch.written);
                 queue.batches.push_back(batch);
                 reopened
             }
         };
-        // Whether it worked is in the log, and the next record tries again.
+        // The thread logs a failure, and the next record tries again.
         let _ = timeout(self.write_timeout / SHORT_WAIT_DIVISOR, reopened.wait()).await;
     }
 
@@ -193,20 +198,22 @@ impl AuditWriter {
 
     fn try_enqueue(&self, record: &[u8]) -> Option<AuditWriteTicket> {
         let mut queue = self.shared.queue();
-        // The last one may be of any size, or small records would keep a large one out.
+        // The last record may exceed the limit by any size. Otherwise small records would starve a large one.
         if queue.queued_bytes >= MAX_QUEUE_BYTES {
             return None;
         }
         queue.queued_bytes += record.len() + RECORD_OVERHEAD_BYTES;
+
         let accepts_more = |last: &AuditBatch| {
             !last.is_reopen
                 && last.records.len() < BATCH_BYTES
                 && last.started_at.elapsed() < self.write_timeout / SHORT_WAIT_DIVISOR
         };
         if !queue.batches.back().is_some_and(accepts_more) {
-            let batch = self.start_batch(mem::take(&mut queue.spare_buffer), false);
+            let batch = self.start_batch(mem::take(&mut queue.spare_buffer), BatchKind::Records);
             queue.batches.push_back(batch);
         }
+
         let batch = queue.batches.back_mut()?;
         let position = batch.lengths.len();
         batch.records.extend_from_slice(record);
@@ -215,8 +222,9 @@ impl AuditWriter {
         Some(AuditWriteTicket { written, position })
     }
 
-    /// An empty batch, with its task. To be queued under the lock that is held now: the thread is woken once.
-    fn start_batch(&self, buffer: AuditBuffer, is_reopen: bool) -> AuditBatch {
+    /// Creates an empty batch and spawns its task. The caller must queue it before releasing the queue lock, because the thread is woken only once.
+    fn start_batch(&self, buffer: AuditBuffer, kind: BatchKind) -> AuditBatch {
+        let is_reopen = kind == BatchKind::Reopen;
         let (written_tx, written_rx) = oneshot::channel();
         let batch = AuditBatch {
             started_at: Instant::now(),
@@ -226,7 +234,9 @@ impl AuditWriter {
             written_tx,
             written: Arc::default(),
         };
-        let (thread, written) = (self.thread.clone(), Arc::clone(&batch.written));
+
+        let thread = self.thread.clone();
+        let written = Arc::clone(&batch.written);
         let shared = Arc::clone(&self.shared);
         let deadline = batch.started_at + self.write_timeout;
         tokio::spawn(async move {
@@ -240,7 +250,7 @@ impl AuditWriter {
             if !is_reopen {
                 shared.is_failing.store(count == 0, Ordering::Relaxed);
             }
-            // Nobody else sets it.
+            // Cannot fail: only this task sets it.
             let _ = written.set(count);
         });
         batch
@@ -254,7 +264,7 @@ impl Drop for AuditWriter {
     }
 }
 
-/// Counts records that a device did not take.
+/// Counts records that a device did not write.
 fn count_failed_writes(records: usize) {
     if records > 0 {
         METRICS.sink_failures.increment(records as u64);
@@ -274,7 +284,7 @@ impl AuditWriterThread {
         while let Some(batch) = self.next_batch() {
             let written = if batch.is_reopen {
                 let result = self.sink.reopen();
-                // That a file opens does not show that it takes records.
+                // A successful reopen does not prove that writes work, so it does not clear the failure.
                 if result.is_err() {
                     self.shared.is_failing.store(true, Ordering::Relaxed);
                     self.log_health_change(result);
@@ -284,12 +294,12 @@ impl AuditWriterThread {
                 self.write(&batch)
             };
             self.release(batch.records, batch.lengths.len());
-            // Its task may have given up.
+            // The batch's task may have timed out.
             let _ = batch.written_tx.send(written);
         }
     }
 
-    /// Waits for a batch; `None`: the writer is gone, and nothing is left.
+    /// Waits for a batch. Returns `None` when the writer is dropped and the queue is empty.
     fn next_batch(&self) -> Option<AuditBatch> {
         loop {
             let mut queue = self.shared.queue();
@@ -301,7 +311,7 @@ impl AuditWriterThread {
         }
     }
 
-    /// Gives how many of its records are written.
+    /// Returns how many of the batch's records were written.
     fn write(&mut self, batch: &AuditBatch) -> usize {
         let mut text = &*batch.records;
         let lengths = batch.lengths.iter();
@@ -325,9 +335,10 @@ impl AuditWriterThread {
         self.shared.space_available.notify_waiters();
     }
 
-    /// One line when it begins to fail, one when that ends.
+    /// Logs one line when the device starts to fail, and one when it recovers.
     fn log_health_change(&mut self, result: io::Result<()>) {
-        let (device, destination) = (&self.name, &self.destination);
+        let device = &self.name;
+        let destination = &self.destination;
         match result {
             Err(error) if !self.is_failing => {
                 tracing::error!(device, destination, %error, "an audit device is failing to write records");

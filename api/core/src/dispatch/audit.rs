@@ -26,7 +26,7 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct AuditedRequest<'a> {
     pub(super) authorized: &'a AuthorizedRequest<'a>,
     trail: Option<Box<AuditTrail<'a>>>,
-    /// The request record, if nobody has waited for it yet.
+    /// The request record, if it is only queued and must still be awaited.
     queued: Option<QueuedAuditRecord>,
 }
 
@@ -64,6 +64,7 @@ pub(super) async fn log_request<'a>(
         None | Some(_) => AuditTrail::new(routed.core.audit(), subject),
     };
     let trail = trail.map(Box::new);
+
     let mut queued = None;
     match &trail {
         None => {}
@@ -72,6 +73,7 @@ pub(super) async fn log_request<'a>(
         }
         Some(trail) => Box::pin(wait_for_record(routed, trail.log_request(None))).await?,
     }
+
     Ok(AuditedRequest {
         authorized,
         trail,
@@ -79,7 +81,7 @@ pub(super) async fn log_request<'a>(
     })
 }
 
-/// Whether the handler leaves no trace. Seal wrap uses the HSM; a use of the token is written, and so is a wrapped response.
+/// Whether the handler has no side effect. Seal wrap uses the HSM; a use of the token is written to storage, and so is a wrapped response.
 fn is_plain_lookup(authorized: &AuthorizedRequest<'_>) -> bool {
     let ResponseSource::Handler(target) = authorized.source else {
         return false;
@@ -104,7 +106,7 @@ async fn wait_for_record(
         .map_err(|error| secondary::explain_audit_failure(routed, error))
 }
 
-/// Records a refused request, and takes a use of its token.
+/// Audits a refused request, and consumes a use of its token.
 pub(super) async fn log_refusal(refused: RefusedRequest<'_>) -> Result<FinalResponse, ApiError> {
     let RefusedRequest {
         routed,
@@ -126,7 +128,7 @@ pub(super) async fn log_refusal(refused: RefusedRequest<'_>) -> Result<FinalResp
 }
 
 impl AuditedRequest<'_> {
-    /// Writes the response record, and releases the response.
+    /// Writes the response record, and only then returns the response.
     pub(super) async fn finish(
         self,
         outcome: Result<RequestOutcome, ApiError>,
@@ -134,7 +136,7 @@ impl AuditedRequest<'_> {
         let routed = self.authorized.routed;
         measure::record_outcome(routed, &outcome);
         let response = log_response(routed, self.trail.as_deref(), outcome).await;
-        // A request that is refused for want of a device does not wait for one a second time.
+        // A request that is refused because no device works does not wait for one a second time.
         let is_refused = response
             .as_ref()
             .is_err_and(|error| *error == AuditError.into());
@@ -175,10 +177,12 @@ async fn log_response(
             }
             Ok(final_response)
         }
-        // The request goes on, here or on the leader.
+        // The request is executed again, here or on the leader, and gets its response record then.
         Err(error @ (ApiError::NotLeader | ApiError::NoLeader | ApiError::Overtaken)) => Err(error),
         Err(error) => {
-            if let Some(trail) = trail.filter(|_| !matches!(routed.mode, DispatchMode::Prepare)) {
+            if let Some(trail) = trail
+                && !matches!(routed.mode, DispatchMode::Prepare)
+            {
                 Box::pin(wait_for_record(routed, trail.log_error(&error))).await?;
             }
             Err(error)

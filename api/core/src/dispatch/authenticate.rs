@@ -1,4 +1,4 @@
-//! Stage 2, authenticate: who holds the request's token.
+//! Stage 2, authenticate: identifies the caller by the request's token.
 
 use strongroom_kit::AuthRequirement;
 
@@ -22,8 +22,10 @@ impl AuthenticatedRequest<'_> {
     }
 }
 
+/// Checks the token as far as the endpoint requires one.
+///
 /// # Errors
-/// Only if storage cannot tell. An invalid token goes on to be audited.
+/// Only if the lookup itself fails. A request with an invalid token continues, so that it is audited.
 pub(super) async fn authenticate<'a>(
     routed: &'a RoutedRequest<'a>,
 ) -> Result<AuthenticatedRequest<'a>, ApiError> {
@@ -47,7 +49,7 @@ pub(super) async fn authenticate<'a>(
     Ok(AuthenticatedRequest { routed, caller })
 }
 
-/// The holder of the request's token, or the refusal if the endpoint needs one.
+/// Looks up the caller. The inner error is the refusal for an endpoint that needs a token; the outer one is a failed lookup.
 async fn authenticate_token(
     routed: &RoutedRequest<'_>,
 ) -> Result<Result<AuthenticatedCaller, ApiError>, ApiError> {
@@ -61,14 +63,16 @@ async fn authenticate_token(
         let operator = Box::pin(operator).await?;
         return Ok(operator.ok_or_else(secondary::not_an_operator_error));
     }
+
     let tokens = core.tokens();
     let timing = super::measure::TOKEN_LOOKUP.start();
-    let cached_token = tokens.revalidate(core.storage(), token, api.cached_token.as_ref());
-    let cached_token = cached_token.await?;
+    let lookup = tokens.revalidate(core.storage(), token, api.cached_token.as_ref());
+    let cached_token = lookup.await?;
     drop(timing);
     let Some(mut cached_token) = cached_token else {
         return Ok(Err(invalid_token()));
     };
+
     if cached_token.entry.allows_address(api.client.ip()) {
         // The request that took the last use may still finish, also under another leader.
         if cached_token.entry.is_used_up() && Box::pin(token_use::is_use_committed(routed)).await? {
@@ -89,8 +93,7 @@ async fn authenticate_token(
         .map(Err)
 }
 
-/// Why a stored token cannot be used. As in Vault, one that is only used from the wrong address, or whose entity is disabled, is not
-/// called invalid: logging in again would not help.
+/// The error for a stored token that cannot be used. As in Vault, one that is only used from the wrong address, or whose entity is disabled, is not reported as invalid: logging in again would not help.
 async fn unusable_token_error(
     routed: &RoutedRequest<'_>,
     entry: &TokenEntry,

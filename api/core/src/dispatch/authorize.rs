@@ -15,7 +15,7 @@ use crate::{
     sys::{MountEndpoints, access::capabilities::has_strict_policies},
 };
 
-/// What was decided about a request.
+/// The result of the authorize stage.
 pub(super) enum AuthorizationDecision<'a> {
     Allowed(AuthorizedRequest<'a>),
     Refused(RefusedRequest<'a>),
@@ -26,7 +26,7 @@ pub(super) struct AuthorizedRequest<'a> {
     pub(super) routed: &'a RoutedRequest<'a>,
     pub(super) caller: Option<&'a AuthenticatedCaller>,
     pub(super) source: ResponseSource<'a>,
-    /// The request writes something that does not exist yet. Only known where rights or audit depend on it.
+    /// The request writes something that does not exist yet. Only determined where capabilities or audit depend on it.
     pub(super) creates: bool,
     capabilities: Option<Capabilities>,
 }
@@ -54,12 +54,15 @@ pub(super) struct RefusedRequest<'a> {
     pub(super) error: ApiError,
 }
 
+/// Decides whether the request may be executed or replayed.
+///
 /// # Errors
 /// `NotLeader` if a follower has to leave the decision to the leader.
 pub(super) async fn authorize<'a>(
     authenticated: &'a AuthenticatedRequest<'a>,
 ) -> Result<AuthorizationDecision<'a>, ApiError> {
-    let (routed, api) = (authenticated.routed, authenticated.routed.api);
+    let routed = authenticated.routed;
+    let api = routed.api;
     let caller = authenticated.caller().unwrap_or_default();
     let allowed = caller.and_then(|caller| granted_capabilities(routed, caller));
     let allowed = allowed.map(|granted| secondary::effective_capabilities(routed, granted));
@@ -70,6 +73,7 @@ pub(super) async fn authorize<'a>(
         }
         _ => None,
     };
+
     let refusal = match authenticated.caller() {
         Err(error) => Some(error.clone()),
         Ok(_) => boundary::refusal(routed.mounts, routed.namespace, api, caller)
@@ -77,6 +81,7 @@ pub(super) async fn authorize<'a>(
             .or_else(|| import::refusal_while_paused(routed)),
     };
     let refusal = import::refusal_while_loading(authenticated).or(refusal);
+
     let source = match (routed.mode, refusal) {
         // The request was authorized when it arrived, and may itself have revoked its token.
         (DispatchMode::Replay(replay), _)
@@ -93,13 +98,15 @@ pub(super) async fn authorize<'a>(
             require_target(routed).map(ResponseSource::Handler)
         }
     };
-    // A follower cannot tell its own command from an earlier one with the same ID, after which a limited token may be gone.
+
+    // A follower cannot distinguish its own command from an earlier one with the same ID, after which a use-limited token may be gone.
     let needs_leader = || {
         source.is_err() || (api.has_client_request_id && token_use::consumes_use(routed, caller))
     };
     if matches!(routed.mode, DispatchMode::Prepare) && needs_leader() {
         return Err(ApiError::NotLeader);
     }
+
     let creates = exists == Some(false);
     Ok(match source {
         Ok(source) => AuthorizationDecision::Allowed(AuthorizedRequest {
@@ -123,14 +130,19 @@ fn granted_capabilities(
     routed: &RoutedRequest<'_>,
     caller: &AuthenticatedCaller,
 ) -> Option<Capabilities> {
-    let (api, acl) = (routed.api, &caller.effective_policies.acl);
+    let api = routed.api;
+    let acl = &caller.effective_policies.acl;
     let path = caller
         .effective_policies
         .request_path(routed.namespace, &api.path)?;
     let capabilities = acl.allows(&path, api.operation, &api.fields, api.wrap_ttl)?;
-    let Some(target) = routed.target.filter(|_| !acl.is_root()) else {
+    if acl.is_root() {
+        return Some(capabilities);
+    }
+    let Some(target) = routed.target else {
         return Some(capabilities);
     };
+
     let is_strict = || has_strict_policies(&**routed.node, routed.core, routed.mounts);
     let equivalents =
         target
@@ -147,7 +159,8 @@ fn granted_capabilities(
     {
         return None;
     }
-    // Its row requires `sudo`.
+
+    // The row of `identity/entity/merge` requires `sudo`, which only strict policies enforce.
     let is_entity_merge =
         target.relative_path == "entity/merge" && target.table.name() == "identity";
     if is_entity_merge && !is_strict() {
@@ -166,7 +179,7 @@ fn require_target<'a>(routed: &RoutedRequest<'a>) -> Result<RouteTarget<'a>, Api
     Ok(target)
 }
 
-/// `allowed`: the capabilities on the path, if a policy allows the operation with these parameters. `exists`: what an existence check found.
+/// Whether the caller has the capabilities that the endpoint requires. `allowed` holds the capabilities on the path, if a policy allows the operation with these parameters. `exists` is the result of the existence check.
 fn is_permitted(
     routed: &RoutedRequest<'_>,
     allowed: Option<Capabilities>,
@@ -178,7 +191,7 @@ fn is_permitted(
         AuthRequirement::AnyToken if replay::is_unwrap(routed) && has_token_field(routed) => {
             Capabilities::default()
         }
-        // These handlers look at the rights themselves.
+        // These handlers check capabilities themselves.
         AuthRequirement::None
         | AuthRequirement::ValidIfPresent
         | AuthRequirement::Optional
@@ -186,6 +199,7 @@ fn is_permitted(
         AuthRequirement::Capability => Capabilities::default(),
         AuthRequirement::Sudo => Capabilities::SUDO,
     };
+
     let row = routed.target.and_then(|target| target.row);
     let required = match exists {
         Some(false) => Capabilities::CREATE,
@@ -215,8 +229,7 @@ fn needs_existence_check(
             || routed.core.audit().is_enabled())
 }
 
-/// Runs the endpoint's existence check; `None` if that fails. Where rights depend on it, the table repeats it in the request's
-/// transaction, which makes it a condition of the command.
+/// Runs the endpoint's existence check; `None` if that fails. Where capabilities depend on it, the table repeats it in the request's transaction, which makes it a condition of the command.
 async fn run_existence_check(
     routed: &RoutedRequest<'_>,
     target: RouteTarget<'_>,
@@ -239,6 +252,7 @@ async fn run_existence_check(
         mount: target.mount.to_engine_view(),
         ..context::base_request(node, api, &own_mounts)
     };
+
     match target.table {
         MountEndpoints::Engine(table) => table.exists(&(), &store, &request)?.await.ok(),
         MountEndpoints::System(table) => {

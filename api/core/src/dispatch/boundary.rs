@@ -1,8 +1,7 @@
-//! A request at the boundary of a namespace: which one it belongs to, and whether it gets in.
+//! The namespace boundary: determines which namespace a request belongs to, and whether it may enter.
 //!
 //! Invariants
-//! - A request about a token or a lease is moved to the namespace of that before anything is decided. It is authorised and audited there, as
-//!   if it had been sent there: moving gives the caller no right.
+//! - A request about a token or a lease is moved to the namespace of that token or lease before anything is decided. It is authorized and audited there, as if it had been sent there: moving grants the caller nothing.
 //! - Outside of its own namespace and those below it a token is refused, also where any valid token would do.
 
 use serde_json::Value;
@@ -20,18 +19,18 @@ use crate::{
     sys,
 };
 
-/// The status is the real server's, 503. Not logged, like overload: clients keep coming.
+/// Has status 503, as in Vault. Like overload it is not logged, because clients keep sending requests.
 const NAMESPACE_LOCKED: ApiError = ApiError::Overloaded(
     "an administrator has locked this namespace; its API is unavailable until it is unlocked",
 );
 
-/// What decides where a request belongs, if its path does not.
+/// The token or lease that determines a request's namespace in place of its path.
 enum NamespaceAnchor<'a> {
     Token(&'a str),
     Lease(&'a str),
 }
 
-/// Of a request to `inside` of `mount`.
+/// The anchor of a request to `relative_path` in `mount`, if the endpoint has one.
 fn namespace_anchor<'a>(
     api: &'a ApiRequest,
     mount: &Mount,
@@ -44,6 +43,7 @@ fn namespace_anchor<'a>(
             .filter(|text| !text.is_empty())
     };
     let own_token = api.token.as_ref().map(|token| token.as_str());
+
     match (mount.kind.as_str(), relative_path) {
         ("cubbyhole", _) | ("token", "lookup-self" | "renew-self" | "revoke-self") => {
             own_token.map(NamespaceAnchor::Token)
@@ -67,12 +67,12 @@ fn namespace_anchor<'a>(
     }
 }
 
-/// Whether [`move_to_owning_namespace`] has to be asked about a request to this mount.
+/// Whether [`move_to_owning_namespace`] must be called for a request to this mount.
 pub(super) fn may_change_namespace(mounts: &MountTable, mount: &Mount) -> bool {
     !mounts.namespaces.is_empty() && matches!(mount.kind.as_str(), "cubbyhole" | "system" | "token")
 }
 
-/// The same request in the namespace of the token or lease that it is about; `None`: it stays where it is.
+/// Returns the same request in the namespace of the token or lease that it is about, or `None` if it is not moved.
 pub(super) async fn move_to_owning_namespace(
     core: &Core,
     mounts: &MountTable,
@@ -90,6 +90,7 @@ pub(super) async fn move_to_owning_namespace(
             .rsplit_once('.')
             .and_then(|(_, id)| mounts.namespace_with_id(id).cloned()),
     };
+
     let requested_namespace = &mount.namespace;
     let Some(owning_namespace) = owning_namespace.filter(|owning_namespace| {
         owning_namespace != requested_namespace
@@ -97,7 +98,8 @@ pub(super) async fn move_to_owning_namespace(
     }) else {
         return Ok(None);
     };
-    // Clients ask above without a header, and below with the one that they work in. Beside, a token has no business.
+
+    // Clients address an ancestor of the token's namespace when they send no header, and a descendant when they send the one that they work in. A request to any other namespace is not moved.
     if let Some(token) = &api.token
         && let Some(token_namespace) = namespace_of(token).await?
         && !(token_namespace.contains(requested_namespace)
@@ -105,6 +107,7 @@ pub(super) async fn move_to_owning_namespace(
     {
         return Ok(None);
     }
+
     Ok(Some(Box::new(ApiRequest {
         path: owning_namespace.full_path(requested_namespace.local_path(&api.path)),
         namespace_header_len: 0,
@@ -113,7 +116,7 @@ pub(super) async fn move_to_owning_namespace(
     })))
 }
 
-/// Whether a request finds or ends tokens, leases or namespaces: what has to be done while a namespace is locked after a breach.
+/// Whether a request looks up or removes tokens, leases or namespaces, which operators must do while a namespace is locked after a breach.
 fn is_cleanup_request(operation: Operation, local_path: &str) -> bool {
     const CLEANUP_PREFIXES: [&str; 7] = [
         "auth/token/accessors",
@@ -134,7 +137,7 @@ fn is_cleanup_request(operation: Operation, local_path: &str) -> bool {
             ))
 }
 
-/// Why a request whose path lies in `namespace` does not get in, whatever policies say.
+/// The reason to refuse a request whose path lies in `namespace`, regardless of policies.
 pub(super) fn refusal(
     mounts: &MountTable,
     namespace: &Namespace,
@@ -144,7 +147,7 @@ pub(super) fn refusal(
     let local_path = namespace.local_path(&api.path);
     if let Some(token_namespace) = caller.map(|caller| &caller.cached_token.entry.namespace)
         && !token_namespace.contains(namespace)
-        // Command lines ask above which mount `team/kv/app` lies in, and are told of those that the token may see.
+        // The CLI asks an ancestor namespace which mount holds `team/kv/app`, and gets only mounts that the token may see.
         && !(namespace.contains(token_namespace) && local_path.starts_with("sys/internal/ui/mounts/"))
     {
         return Some(ApiError::permission_denied());
@@ -155,10 +158,12 @@ pub(super) fn refusal(
     if namespace.is_root() {
         return None;
     }
+
     if !mounts.is_alive(namespace) {
-        // Operators above it have to see what keeps it from going, and may give that up.
+        // Operators of an ancestor must be able to see the leases that block the deletion, and to force their removal.
         return (!local_path.starts_with("sys/leases")).then(namespaces::not_found);
     }
+
     let is_caller_unlocked =
         || caller.is_some_and(|caller| !mounts.is_locked(&caller.cached_token.entry.namespace));
     if mounts.is_locked(namespace)
@@ -167,6 +172,7 @@ pub(super) fn refusal(
     {
         return Some(NAMESPACE_LOCKED);
     }
+
     let relative_path = local_path.strip_prefix("sys/")?;
     let is_root_only = sys::NAMESPACE_TABLE
         .row(api.operation, relative_path)

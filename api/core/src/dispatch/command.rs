@@ -1,4 +1,4 @@
-//! Sends a request's command with its response, and finds out whether another copy of the request came first.
+//! Commits a request's command with its response, and detects whether another copy of the request was applied first.
 
 use super::{
     DispatchMode,
@@ -13,11 +13,11 @@ use crate::{
 };
 
 pub(super) enum RequestCommitOutcome {
-    /// At this log index.
+    /// The command was applied at this log index.
     Applied(u64),
     /// An earlier request with the same ID was applied at this log index, and had the same, empty response.
     DuplicateEmpty(u64),
-    /// Another copy of the request was applied first, and its response is what has happened.
+    /// Another copy of the request was applied first, so its response is the one to return.
     Duplicate(Replay),
 }
 
@@ -29,9 +29,10 @@ pub(super) async fn commit_command(
     layer: Layer,
 ) -> Result<RequestCommitOutcome, ApiError> {
     let api = routed.api;
-    let committed =
+    let commit =
         storage.commit_response(batch, &api.request_id, replay_record, layer, api.deadline);
-    let committed = committed.await?;
+    let committed = commit.await?;
+
     // The conditions of a repeated command are not checked, so this follower's token may be long revoked.
     if committed.first.is_some()
         && api.has_client_request_id
@@ -39,6 +40,7 @@ pub(super) async fn commit_command(
     {
         return Err(ApiError::NotLeader);
     }
+
     let first_response = storage.decrypt_original_response(&api.request_id, committed.first);
     match (committed.index, first_response.await?) {
         (index, None) => Ok(RequestCommitOutcome::Applied(index)),
@@ -60,7 +62,7 @@ pub(super) async fn commit_command(
     }
 }
 
-/// Refuses a request. If that is the client's fault it costs a use of the token, and a retry is refused in the same way.
+/// Refuses a request. A client error consumes a use of the token, and is stored so that a retry is refused in the same way.
 pub(super) async fn refuse(
     routed: &RoutedRequest<'_>,
     token_use: &TokenUse<'_>,
@@ -68,16 +70,18 @@ pub(super) async fn refuse(
 ) -> Result<RequestOutcome, ApiError> {
     let is_final = error.status().is_client_error()
         && !matches!(error, ApiError::RateLimited(_))
-        // What is wrong on a follower may be right on the leader.
+        // A request that fails on a follower may succeed on the leader.
         && !matches!(routed.mode, DispatchMode::Prepare);
     if !(is_final && token_use.is_pending()) {
         return Err(error);
     }
-    // A snapshot, metrics and the like are never sent on to the leader.
+
+    // Snapshots, metrics and the like are never forwarded to the leader.
     let row = routed.target.and_then(|target| target.row);
     let is_local = row.is_some_and(|row| row.has_effects && row.only_reads);
     let forwarding_storage = is_local.then(|| token_use::storage_from_any_node(routed));
     let storage = forwarding_storage.as_ref().unwrap_or(routed.core.storage());
+
     let mut batch = Batch::default();
     token_use.add_to(storage, None, &mut batch).await?;
     let replay_record = replay::to_replay_record(&mut error.clone().into_response(false), routed);

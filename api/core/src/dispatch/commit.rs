@@ -25,8 +25,9 @@ impl Execution<'_> {
             response: mut api_response,
             mut batch,
             mut effects,
-            is_blind_write: is_blind,
+            is_blind_write,
         } = handled;
+
         if let Err(error) = self
             .issue_lease_or_token(&mut batch, &mut effects, &mut api_response)
             .await
@@ -40,6 +41,7 @@ impl Execution<'_> {
         if effects.policies_changed {
             effective_policies::bump_version(&mut batch);
         }
+
         let origin = self.response_origin(&mut effects).await?;
         let wrap_info = self.wrap_response(&api_response, &origin, &mut effects, &mut batch)?;
         let response = PipelineResponse {
@@ -47,56 +49,56 @@ impl Execution<'_> {
             issued: effects.issued,
             wrap_info: wrap_info.map(Box::new),
         };
+
         if !batch.has_changes() {
-            let streamed = effects.stream.map(|api_response| FinalResponse {
-                response: *api_response,
+            let streamed = effects.stream.map(|stream| FinalResponse {
+                response: *stream,
                 index: 0,
             });
             return Ok(RequestOutcome::Handled(response, streamed));
         }
-        // Who deletes the namespace clears away what is in it, and would miss this.
+
+        // A concurrent deletion of the namespace removes its data, and would miss this write.
         if let Some(system) = self.routed.mounts.system_mount(self.routed.namespace) {
             Box::pin(system.require_same_state(self.storage, &mut batch)).await?;
         }
-        let mut api_response = response.render(&self.routed.api.request_id.to_string())?;
-        // That costs the most frequent writes nothing.
+
+        let mut rendered = response.render(&self.routed.api.request_id.to_string())?;
+        // The most frequent writes store no response at all.
         let replay_record =
-            if api_response.body.is_empty() && is_blind && !self.token_use.is_pending() {
+            if rendered.body.is_empty() && is_blind_write && !self.token_use.is_pending() {
                 Zeroizing::default()
             } else {
-                replay::to_replay_record(&mut api_response, self.routed)
+                replay::to_replay_record(&mut rendered, self.routed)
             };
-        let layer = if api_response.body.is_empty() {
+        let layer = if rendered.body.is_empty() {
             Layer::Barrier
         } else {
             self.replay_layer(&origin, response.wrap_info.is_some())
         };
-        Ok(
-            match Box::pin(commit_command(
-                self.routed,
-                self.storage,
-                batch,
-                &replay_record,
-                layer,
-            ))
-            .await?
-            {
-                RequestCommitOutcome::Applied(index) => RequestOutcome::Handled(
-                    response,
-                    Some(FinalResponse {
-                        response: api_response,
-                        index,
-                    }),
-                ),
-                RequestCommitOutcome::DuplicateEmpty(index) => {
-                    RequestOutcome::Replayed(FinalResponse {
-                        response: api_response,
-                        index,
-                    })
-                }
-                RequestCommitOutcome::Duplicate(replay) => replay.outcome()?,
-            },
-        )
+
+        let outcome = Box::pin(commit_command(
+            self.routed,
+            self.storage,
+            batch,
+            &replay_record,
+            layer,
+        ))
+        .await?;
+        let final_response = |index| FinalResponse {
+            response: rendered,
+            index,
+        };
+        match outcome {
+            RequestCommitOutcome::Applied(index) => Ok(RequestOutcome::Handled(
+                response,
+                Some(final_response(index)),
+            )),
+            RequestCommitOutcome::DuplicateEmpty(index) => {
+                Ok(RequestOutcome::Replayed(final_response(index)))
+            }
+            RequestCommitOutcome::Duplicate(replay) => replay.outcome(),
+        }
     }
 
     /// Ends an execution whose handler has failed.
@@ -113,9 +115,10 @@ impl Execution<'_> {
     ) -> Result<(), ApiError> {
         let RoutedRequest { api, mounts, .. } = *self.routed;
         self.early_commit.issue_lease(response, batch).await?;
-        let changes_rights = self.target.row.is_some_and(|row| row.changes_rights);
-        effects.policies_changed |= changes_rights && batch.has_changes();
+        let changes_policies = self.target.row.is_some_and(|row| row.changes_rights);
+        effects.policies_changed |= changes_policies && batch.has_changes();
         batch.append(std::mem::take(&mut effects.batch));
+
         if let Some(grant) = response.grant.take() {
             let (outcome, changed_policies) = Box::pin(self.log_in(&grant, batch)).await?;
             effects.policies_changed |= changed_policies;
@@ -135,12 +138,14 @@ impl Execution<'_> {
                 }
             }
         }
-        let (quotas, path) = (&mounts.quotas.1, &api.path);
+
+        let quotas = &mounts.quotas.1;
+        let path = &api.path;
         let issues_service_token = effects
             .issued
             .as_ref()
             .is_some_and(|issued| !issued.entry.is_batch);
-        // The root's `sys` may have committed something by itself, as new keys: that answer must not be lost.
+        // The root namespace's `sys` may have committed something by itself, such as new keys, and that response must not be lost.
         let wraps_response = api.wrap_ttl.is_some()
             && (response.data.is_some() || response.auth.is_some())
             && (!path.starts_with("sys/") || path == "sys/wrapping/wrap");
@@ -151,7 +156,7 @@ impl Execution<'_> {
     }
 }
 
-/// What is remembered when a token is removed after its last use; `None` if the request may go on, and needs the token.
+/// The replay record to store when a token is removed after its last use; `None` if the request may be retried, and so still needs the token.
 pub(super) fn last_use_replay_record(
     routed: &RoutedRequest<'_>,
     outcome: &Result<RequestOutcome, ApiError>,

@@ -10,7 +10,7 @@ use crate::message::fields::first_header;
 
 const IF_MODIFIED_SINCE: &str = "if-modified-since";
 
-/// Turns `answer` into a 304 if the client has it already.
+/// Turns `response` into a 304 if the client's copy is current.
 pub(super) fn apply_if_modified_since(
     response: &mut Response,
     headers: &HeaderMap,
@@ -23,6 +23,7 @@ pub(super) fn apply_if_modified_since(
     else {
         return;
     };
+
     let is_enabled = passthrough
         .iter()
         .any(|name| name.eq_ignore_ascii_case(IF_MODIFIED_SINCE));

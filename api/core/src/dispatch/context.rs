@@ -1,4 +1,4 @@
-//! What a handler is given: the request, its caller, and access to the rest of the server.
+//! Builds the context of a handler: the request, its caller, and access to the rest of the server.
 
 use std::sync::{Arc, Mutex};
 
@@ -34,10 +34,11 @@ pub(crate) async fn serve_node_local(
     let transaction = Transaction::new(&SealedRows);
     let request = Request {
         path: relative_path,
-        // Everybody may ask a node about itself.
+        // These endpoints are open to every client.
         rights: Some(Capabilities::ROOT),
         ..base_request(node, api, &NoMounts)
     };
+
     match sys::TABLE
         .handle_request(&sys, &transaction, &request)
         .await
@@ -45,7 +46,7 @@ pub(crate) async fn serve_node_local(
         Ok(handler_response) => {
             response::HttpResponse::from_response(&handler_response, &api.request_id.to_string())
         }
-        // On these paths the real server's answers come from elsewhere.
+        // Vault serves these paths outside its router, with a different error.
         Err(ApiError::UnsupportedOperation) => Err(ApiError::MethodNotAllowed),
         Err(error) => Err(error),
     }
@@ -75,7 +76,7 @@ pub(super) fn caller_facts<'a>(
         owner,
         accessor: &entry.accessor,
         display_name: &entry.display_name,
-        // It is nobody in the identity store of a namespace below its own.
+        // The entity does not exist in the identity store of a namespace below the token's.
         entity_id: if entry.entity_id.is_empty() || entry.namespace == *namespace {
             &entry.entity_id
         } else {
@@ -144,7 +145,7 @@ const NO_MOUNT: strongroom_kit::RequestMount<'static> = strongroom_kit::RequestM
     lockout: None,
 };
 
-/// The entities of the identity store.
+/// Gives handlers access to the identity store of the request's namespace.
 pub(super) struct NamespaceIdentities<'a> {
     pub(super) storage: &'a Storage,
     pub(super) mounts: &'a MountTable,
@@ -174,7 +175,7 @@ impl strongroom_kit::IdentityLookup for NamespaceIdentities<'_> {
     }
 }
 
-/// What a sealed node can read.
+/// The storage view of a sealed node: every read fails.
 struct SealedRows;
 
 #[async_trait]

@@ -1,11 +1,10 @@
 //! Gives up a request that needs this node's unavailable HSM, so that a node with an HSM executes it.
 //!
-//! The request ends here with `NotLeader`, and takes the way of any write: a follower forwards it, and a leader transfers leadership
-//! first. Its ID, its token use and its audit records are therefore treated as in any other change of leader.
+//! The request ends here with `NotLeader`, and takes the path of any write: a follower forwards it, and a leader transfers leadership first. Its ID, its token use and its audit records are therefore treated as in any other change of leader.
 //!
 //! Invariants
 //! - A request that may have changed another system is not given up, and neither is one about this node.
-//! - A leader that no node can replace returns the HSM's error, so no request goes round in a circle.
+//! - A leader that no node can replace returns the HSM's error, so no request is rerouted in a loop.
 
 use http::HeaderMap;
 use strongroom_kit::{Operation, Row};
@@ -24,7 +23,7 @@ use crate::{
 const NODE_LOCAL_READ_PREFIXES: [&str; 4] =
     ["config/state/", "host-info", "in-flight-req", "loggers"];
 
-/// Whether no other node can stand in: the request is about this node, or is streamed.
+/// Whether only this node can execute the request, because it is about this node or is streamed.
 pub(crate) fn is_node_local(operation: Operation, path: &str, headers: &HeaderMap) -> bool {
     let Some(path) = path.strip_prefix("sys/") else {
         return false;
@@ -33,7 +32,7 @@ pub(crate) fn is_node_local(operation: Operation, path: &str, headers: &HeaderMa
     row.is_ok_and(|row| row.has_effects && row.only_reads)
         || NODE_LOCAL_READ_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
         || (path.starts_with("storage/raft/snapshot") && !path.contains("/snapshot-auto"))
-        // That is how one member asks another for its own report.
+        // With this header, one member queries another for that node's own report.
         || (path.starts_with("nodes/") && headers.contains_key(&CONSISTENCY))
 }
 
@@ -45,15 +44,18 @@ pub(super) async fn reroute_if_at_risk(authorized: &AuthorizedRequest<'_>) -> Re
     let Some(row) = target.row else {
         return Ok(());
     };
-    let (node, api) = (&**authorized.routed.node, authorized.routed.api);
+
+    let node = &**authorized.routed.node;
+    let api = authorized.routed.api;
     let is_seal_wrapped = !target.mount.was_never_wrapped();
     let needs_hsm = is_seal_wrapped && !(row.only_reads && target.mount.data_layer().is_cached());
-    // A failure after the other system was changed is final, so an outage that nobody has noticed yet is looked for.
+    // A failure after the other system was changed is final, so such a request probes for an outage that has not been detected yet.
     let is_at_risk = (needs_hsm && changes_other_system(row))
         || ((needs_hsm || !row.may_be_repeated) && node.has_lost_seal());
     if !is_at_risk || is_node_local(api.operation, &api.path, &api.headers) {
         return Ok(());
     }
+
     if Box::pin(defer_to_node_with_hsm(node, api)).await == SealFailover::OtherLeader {
         hsm_outage::mark_rerouted();
         return Err(ApiError::NotLeader);
@@ -61,14 +63,14 @@ pub(super) async fn reroute_if_at_risk(authorized: &AuthorizedRequest<'_>) -> Re
     Ok(())
 }
 
-/// Records what a handler that has returned may have done. `has_progressed`: it has succeeded, or has committed its intent.
+/// Forbids a retry if the handler may have had side effects. `has_progressed` means that it has succeeded, or has committed its intent.
 pub(super) fn record_side_effects(row: &Row, has_progressed: bool) {
     if !row.may_be_repeated || (changes_other_system(row) && has_progressed) {
         hsm_outage::forbid_retry();
     }
 }
 
-/// `NotLeader` in place of `error`, if the HSM has caused it and another attempt can succeed.
+/// Returns `NotLeader` in place of `error` if the HSM has caused it and another attempt can succeed.
 pub(crate) async fn reroute_on_hsm_error(
     node: &dyn LocalNode,
     api: &ApiRequest,
@@ -89,7 +91,7 @@ pub(crate) async fn reroute_on_hsm_error(
     }
 }
 
-/// A key rotation has the same flag, but no effect outside its transaction.
+/// Excludes key rotation, whose row has the same flag but no effect outside its transaction.
 fn changes_other_system(row: &Row) -> bool {
     row.changes_other_system && row.has_effects
 }

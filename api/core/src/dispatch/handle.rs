@@ -36,16 +36,16 @@ pub(super) struct Execution<'a> {
     capabilities: Option<Capabilities>,
 }
 
-/// What a handler wants returned and written.
+/// The response of a handler, and the changes that it wants committed.
 pub(super) struct HandlerOutput {
     pub(super) response: Response,
     pub(super) batch: Batch,
     pub(super) effects: HandlerEffects,
-    /// An engine has read nothing, so an empty response need not be remembered: a retry gets the same one.
+    /// An engine has read nothing, so an empty response need not be stored: a retry gets the same one.
     pub(super) is_blind_write: bool,
 }
 
-/// On a follower: storage whose command is conditional on what let the caller in, and on what is read through it.
+/// On a follower, returns storage whose command is conditional on the state that authorized the caller, and on everything read through it.
 pub(super) fn guarded_storage(audited: &AuditedRequest<'_>) -> Result<Option<Storage>, ApiError> {
     let RoutedRequest {
         core, mounts, mode, ..
@@ -87,7 +87,7 @@ impl<'a> Execution<'a> {
             path: &routed.api.path,
             now_ms: routed.now_ms,
         };
-        // Whichever came first, if a request goes through here twice: they are the same.
+        // Already set, to the same value, if the request is executed a second time.
         let _ = routed.api.label.mount_type.set(target.table.name());
         Self {
             routed,
@@ -110,7 +110,10 @@ impl<'a> Execution<'a> {
             namespace,
             ..
         } = *self.routed;
-        let (storage, mount, caller) = (self.storage, self.target.mount, self.caller);
+        let storage = self.storage;
+        let mount = self.target.mount;
+        let caller = self.caller;
+
         let is_follower = matches!(self.routed.mode, DispatchMode::Prepare);
         let mut rows = MountRows::new(storage, mount).with_rehearsal(mounts.import.1.is_paused());
         if !is_follower {
@@ -120,6 +123,7 @@ impl<'a> Execution<'a> {
             rows = rows.for_write();
         }
         let transaction = Transaction::new(&rows);
+
         let own_mounts = mounts.in_namespace(namespace);
         let owner = context::cubbyhole_owner(storage, mount, caller);
         let request = Request {
@@ -140,6 +144,7 @@ impl<'a> Execution<'a> {
             },
             ..context::base_request(node, api, &own_mounts)
         };
+
         let (response, effects) = match self.target.table {
             MountEndpoints::Engine(table) => {
                 let mut response = table.handle_request(&(), &transaction, &request).await?;
@@ -154,6 +159,7 @@ impl<'a> Execution<'a> {
                 (response, sys.effects.into_inner().unwrap_or_default())
             }
         };
+
         let changes = transaction.finish();
         let is_blind_write =
             matches!(self.target.table, MountEndpoints::Engine(_)) && changes.reads.is_empty();

@@ -1,9 +1,9 @@
-//! What an import that is not activated keeps from being executed.
+//! Restricts requests while an import has not been activated.
 
 use super::{authenticate::AuthenticatedRequest, route::RoutedRequest};
 use crate::message::error::ApiError;
 
-/// The first segments below `sys/` of what operators need while the data is incomplete. Health and seal status never come here.
+/// First path segments below `sys/` of the endpoints that operators need while the data is incomplete. Health and seal status never reach this check.
 const OPERATOR_ENDPOINTS: [&str; 15] = [
     "audit",
     "audit-hash",
@@ -22,8 +22,7 @@ const OPERATOR_ENDPOINTS: [&str; 15] = [
     "storage",
 ];
 
-/// Refuses a request while the data is incomplete. It comes before all other refusals: a client whose token is not loaded yet must not be
-/// told that it is invalid.
+/// Refuses a request while the data is incomplete. This takes precedence over all other refusals: a client whose token is not loaded yet must not be told that it is invalid.
 pub(super) fn refusal_while_loading(authenticated: &AuthenticatedRequest<'_>) -> Option<ApiError> {
     let RoutedRequest { mounts, api, .. } = authenticated.routed;
     if authenticated.routed.on_secondary {
@@ -40,7 +39,10 @@ pub(super) fn refusal_while_loading(authenticated: &AuthenticatedRequest<'_>) ->
     let is_operator = authenticated
         .caller()
         .is_ok_and(|caller| caller.is_none_or(|caller| caller.cached_token.entry.is_root()));
-    (!(is_for_operators && is_operator)).then_some(refusal)
+    if is_for_operators && is_operator {
+        return None;
+    }
+    Some(refusal)
 }
 
 /// Refuses a request that would change another system or rotate a key during a rehearsal.

@@ -19,7 +19,7 @@ use crate::{
     sys::LocalNode,
 };
 
-/// Refuses the request if it is too much for a quota. What the quota says goes into its label.
+/// Refuses the request if it exceeds a rate-limit quota. The quota's decision is stored in the request's label.
 pub(crate) async fn enforce_rate_limit(
     node: &Arc<dyn LocalNode>,
     core: &Core,
@@ -29,9 +29,9 @@ pub(crate) async fn enforce_rate_limit(
     let mounts = match facts.placement {
         // It may be refused before anything else reads the table.
         _ if api.cached_token.is_none() => current_mounts(core).await?,
-        // On its way to another node: nobody else here looks whether something has changed.
+        // The request is about to be forwarded, so nothing else on this node refreshes the table.
         Placement::Leader => current_mounts(core).await?,
-        // That is done when it is carried out.
+        // The table is refreshed when the request is executed.
         Placement::ThisNode | Placement::AnyNode => core.mounts().cached(),
     };
     let quotas = &mounts.quotas.1;
@@ -39,6 +39,7 @@ pub(crate) async fn enforce_rate_limit(
     if quotas.rates.is_empty() || mounts.import.1.is_incomplete() {
         return Ok(());
     }
+
     let route = mounts.route(&api.path).filter(|(mount, _)| !mount.tainted);
     let role = match route {
         Some((mount, relative_path))
@@ -60,6 +61,7 @@ pub(crate) async fn enforce_rate_limit(
         }
         Some(_) | None => None,
     };
+
     let count_request = |path: &str| {
         let route = mounts.route(path).filter(|(mount, _)| !mount.tainted);
         let (accessor, relative_path) = route.map_or(("", path), |(mount, relative_path)| {
@@ -68,16 +70,17 @@ pub(crate) async fn enforce_rate_limit(
         let quota_key = (path, accessor, relative_path, role.as_str());
         quotas.count_request(&mounts, api.client.ip(), quota_key, node.now_ms())
     };
-    // Where it is carried out, or else where it was sent: being moved frees nobody from quotas.
+    // Counted where it is executed, or else where it was sent: a move to another namespace exempts no request from quotas.
     let verdict = moved.and_then(|moved| count_request(&moved.path));
     let Some(verdict) = verdict.or_else(|| count_request(&api.path)) else {
         return Ok(());
     };
-    // A request comes here once.
+    // Cannot fail: a request is counted once.
     let _ = api.label.rate_limit.set(verdict);
     let Some(refusal) = verdict.to_error(&api.path) else {
         return Ok(());
     };
+
     if quotas.config.enable_rate_limit_audit_logging {
         let subject = AuditSubject {
             api,
@@ -99,7 +102,7 @@ pub(crate) async fn enforce_rate_limit(
     Err(refusal)
 }
 
-/// The last known table serves a node whose HSM cannot decrypt the current one's key: another node will execute the request.
+/// The current mount table, or the cached one if this node's HSM cannot decrypt the current one's key: another node will then execute the request.
 async fn current_mounts(core: &Core) -> Result<Arc<MountTable>, ApiError> {
     let current = core.mounts().current(core.storage()).await;
     match current.map_err(ApiError::from) {
@@ -108,7 +111,7 @@ async fn current_mounts(core: &Core) -> Result<Arc<MountTable>, ApiError> {
     }
 }
 
-/// The role that a login is for.
+/// Resolves the role that a login request names, for quotas by role.
 async fn login_role(
     node: &Arc<dyn LocalNode>,
     core: &Core,

@@ -14,42 +14,46 @@ use crate::{
     sys::access::mfa,
 };
 
-/// What becomes of a login that an auth method has granted.
+/// The outcome of a login that an auth method has granted.
 pub(super) enum LoginOutcome {
     Issued {
         issued: Box<IssuedToken>,
-        /// Policies that the token has because of whose it is.
+        /// Policies that the token has through its entity.
         policies: Vec<String>,
     },
-    /// For a second factor; what the answer shows in the place of a token.
+    /// MFA is required. Holds the `auth` object that the response has in place of a token.
     MfaRequired(ZeroizingVec),
     Refused(String),
 }
 
 impl Execution<'_> {
-    /// Makes the token of a login, unless that needs a second factor. Returns whether rights have changed, too.
+    /// Issues the token of a login, unless MFA prevents it. Also returns whether any entity's policies have changed.
     pub(super) async fn log_in(
         &self,
         grant: &LoginGrant,
         batch: &mut Batch,
     ) -> Result<(LoginOutcome, bool), ApiError> {
-        let (mut entity_id, mut changed_policies, mut policies) =
-            (String::new(), false, Vec::new());
+        let mut entity_id = String::new();
+        let mut changed_policies = false;
+        let mut policies = Vec::new();
+
         if let Some(alias) = &grant.alias {
-            let resolved = self
+            let identities = self
                 .routed
                 .mounts
                 .in_namespace(&self.target.mount.namespace)
-                .get("identity/");
-            let identities = resolved.ok_or(ApiError::Internal(
-                "the identity mount is missing".to_owned(),
-            ))?;
+                .get("identity/")
+                .ok_or(ApiError::Internal(
+                    "the identity mount is missing".to_owned(),
+                ))?;
             let rows = MountRows::new(self.storage, identities).for_write();
             let store = Transaction::new(&rows);
-            let (core, accessor) = (self.routed.core, &self.target.mount.accessor);
+            let core = self.routed.core;
+            let accessor = &self.target.mount.accessor;
             let resolved =
                 identity::resolve_grant_entity(&store, self.routed.now_ms, accessor, alias, grant)
                     .await?;
+
             if let Some(entity_state) =
                 identity::effective_policies(&store, &resolved.entity_id).await?
             {
@@ -66,10 +70,13 @@ impl Execution<'_> {
                 policies = entity_state.policies;
                 policies.retain(|name| name != token::ROOT_POLICY);
             }
-            (entity_id, changed_policies) = (resolved.entity_id, resolved.changed_rights);
+
+            entity_id = resolved.entity_id;
+            changed_policies = resolved.changed_rights;
             batch.append(core.login_batch(&rows, store.finish()).await?);
         }
-        // Whoever disables the method ends the tokens that it has given out, and would miss this one.
+
+        // Disabling the auth method concurrently revokes its tokens, and would miss this one.
         self.routed.mounts.require_unchanged(batch);
         let login = GrantedLogin {
             grant,
@@ -82,7 +89,7 @@ impl Execution<'_> {
         Ok((LoginOutcome::Issued { issued, policies }, changed_policies))
     }
 
-    /// What stops a login that needs a second factor: that there is none yet, or a wrong one.
+    /// Returns the outcome of a login whose required MFA credentials are missing or wrong, and `None` if the login may proceed.
     async fn enforce_mfa(
         &self,
         store: &Transaction<'_>,
@@ -90,7 +97,8 @@ impl Execution<'_> {
         entity_state: &identity::ResolvedIdentity,
         batch: &mut Batch,
     ) -> Result<Option<LoginOutcome>, ApiError> {
-        let (mount, now) = (self.target.mount, self.routed.now_ms / 1000);
+        let mount = self.target.mount;
+        let now = self.routed.now_ms / 1000;
         let requirements = mfa::collect_mfa_constraints(
             (self.storage, self.routed.mounts),
             mount,
@@ -102,6 +110,8 @@ impl Execution<'_> {
         if requirements.is_empty() {
             return Ok(None);
         }
+
+        // Single-phase MFA: the credentials came with the login.
         let credentials = &self.routed.api.mfa_credentials;
         if !credentials.is_empty() {
             let verdict = identity::validate_mfa(
@@ -117,6 +127,8 @@ impl Execution<'_> {
                 MfaOutcome::Wrong(reason) => Some(LoginOutcome::Refused(reason)),
             });
         }
+
+        // Two-phase MFA: the client completes the login at `sys/mfa/validate`.
         let login = PendingMfaLogin {
             grant: grant.clone(),
             accessor: mount.accessor.clone(),

@@ -54,7 +54,7 @@ const TOKEN_CREATION_METRIC: &str = "vault.token.creation";
 const ROOT_TOKEN_CREATION_METRIC: &str = "vault.token.create_root";
 const LEASE_CREATION_METRIC: &str = "vault.secret.lease.creation";
 
-/// The request has reached the pipeline on this node.
+/// Records that the request has reached the pipeline on this node.
 pub(super) fn record_routed(routed: &RoutedRequest<'_>) {
     if !matches!(routed.mode, DispatchMode::Prepare) {
         mark_handled(routed);
@@ -80,7 +80,7 @@ pub(super) fn record_outcome(
     }
 }
 
-/// Times the handle and commit stages, which started at `began`. A token is created from `issuing` on.
+/// Times the handle and commit stages from `started_at`, and the creation of a token from `issue_started_at`.
 pub(super) fn record_execution(
     routed: &RoutedRequest<'_>,
     target: RouteTarget<'_>,
@@ -98,6 +98,7 @@ pub(super) fn record_execution(
     if !is_final || api.wants_help {
         return;
     }
+
     let elapsed = started_at.elapsed();
     target.mount.record_request(api.operation, creates, elapsed);
     let Ok(RequestOutcome::Handled(response, _)) = outcome else {
@@ -111,7 +112,7 @@ pub(super) fn record_execution(
     }
 }
 
-/// Vault's timer of the step that is all that an endpoint does.
+/// The timer of Vault's internal step that corresponds to the whole endpoint, if there is one.
 fn endpoint_timer(target: RouteTarget<'_>, operation: Operation) -> Option<&'static Timer> {
     let is_under = |prefixes: [&str; 2]| {
         prefixes
@@ -137,7 +138,7 @@ fn endpoint_timer(target: RouteTarget<'_>, operation: Operation) -> Option<&'sta
 fn mark_handled(routed: &RoutedRequest<'_>) {
     let is_auth = routed.target.is_some_and(|target| target.mount.is_auth());
     let is_login = is_auth && routed.auth_requirement() == AuthRequirement::None;
-    // Every attempt of a request sets the same.
+    // Every attempt of a request sets the same value.
     let _ = routed.api.label.is_login.set(is_login);
 }
 
@@ -151,7 +152,8 @@ fn count_issued(routed: &RoutedRequest<'_>, response: &PipelineResponse) {
         );
         describe_counter!(LEASE_CREATION_METRIC, "Leases issued by secrets engines");
     });
-    // By the token's path, not the request's: a login with MFA ends at `sys/mfa/validate`.
+
+    // Routed by the token's path, not the request's: a login with MFA completes at `sys/mfa/validate`.
     if let Some(entry) = response.issued.as_ref().map(|issued| &issued.entry)
         && let Some((mount, _)) = routed.mounts.route(&entry.path)
     {
@@ -165,9 +167,9 @@ fn count_issued(routed: &RoutedRequest<'_>, response: &PipelineResponse) {
         .increment(1);
         counter!(ROOT_TOKEN_CREATION_METRIC).increment(entry.is_root().into());
     }
-    if let Some(target) = routed
-        .target
-        .filter(|_| response.handler_response.lease.is_some())
+
+    if let Some(target) = routed.target
+        && response.handler_response.lease.is_some()
     {
         counter!(LEASE_CREATION_METRIC,
             "creation_ttl" => ttl_label(response.handler_response.lease_duration),

@@ -10,7 +10,7 @@
 //! - A use of the caller's token is in that command, or is committed before the handler runs if the handler has other effects.
 //! - With audit devices, no handler starts and no response leaves before a device has its record. The two records of a plain look-up are
 //!   awaited together.
-//! - A command prepared on a follower is also conditional on the token, the mount table, the rights and every other value that was read.
+//! - A command prepared on a follower is also conditional on the token, the mount table, the policies and every other value that was read.
 //! - A DR secondary executes and replays only what [`secondary`] lists.
 //!
 //! A future is as large as its largest branch, and is copied when it is started. So branches that most requests do not take are boxed.
@@ -73,6 +73,7 @@ pub(crate) async fn execute(
     let resolved = route::resolve(core, api, on_secondary).await?;
     let routed = resolved.route(node, core, api, mode)?;
     measure::record_routed(&routed);
+
     let timing = measure::CHECK_TOKEN.start();
     let authenticated = authenticate(&routed).await?;
     let decision = authorize(&authenticated).await?;
@@ -83,13 +84,14 @@ pub(crate) async fn execute(
             return Box::pin(audit::log_refusal(refused)).await;
         }
     };
+
     failover::reroute_if_at_risk(&authorized).await?;
     let audited = audit::log_request(&authorized).await?;
     let outcome = match authorized.source {
         ResponseSource::Handler(target) => handle_and_commit(&audited, target).await,
         ResponseSource::Replay(replay) => replay.outcome(),
     };
-    // Before the response record, which is left to the node that executes the request.
+    // Rerouted before the response record, which is left to the node that executes the request.
     let outcome = match outcome {
         Err(error) => Err(failover::reroute_on_hsm_error(&**node, api, error).await),
         Ok(outcome) => Ok(outcome),
@@ -107,6 +109,7 @@ async fn handle_and_commit(
     let token_use = TokenUse::begin(authorized.routed, authorized.caller, target).await?;
     let guarded = handle::guarded_storage(audited)?;
     let execution = Execution::new(audited, target, &token_use, guarded.as_ref());
+
     let mut issue_started_at = started_at;
     let handled = execution.handle().await;
     if let Some(row) = target.row {
@@ -115,6 +118,7 @@ async fn handle_and_commit(
             handled.is_ok() || execution.early_commit.has_committed(),
         );
     }
+
     let outcome = match handled {
         Ok(handled) => {
             // Checking credentials is no part of creating a token.
@@ -125,20 +129,23 @@ async fn handle_and_commit(
         }
         Err(error) => Box::pin(execution.refuse(error)).await,
     };
-    let (routed, creates) = (authorized.routed, authorized.creates);
+
+    let routed = authorized.routed;
     measure::record_execution(
         routed,
         target,
-        creates,
+        authorized.creates,
         &outcome,
         started_at,
         issue_started_at,
     );
+
     if !outcome.as_ref().is_ok_and(RequestOutcome::has_lease)
         && execution.early_commit.revoke_provisional_lease().await
     {
         routed.core.request_sweep();
     }
+
     if token_use.is_last()
         && let Some(replay_record) = commit::last_use_replay_record(routed, &outcome)
     {

@@ -1,4 +1,4 @@
-//! Which mount has produced a response, and so which layer its stored copies get.
+//! Determines which mount has produced a response, and so which encryption layer its stored copies get.
 
 use super::handle::Execution;
 use crate::{
@@ -9,12 +9,13 @@ use crate::{
 };
 
 impl Execution<'_> {
-    /// The request's mount, unless that only passes on the response of another.
+    /// The origin of the response: the request's mount, unless that only passes on the response of another.
     pub(super) async fn response_origin(
         &self,
         effects: &mut HandlerEffects,
     ) -> Result<ResponseOrigin, ApiError> {
-        let (mount, mounts) = (self.target.mount, self.routed.mounts);
+        let mount = self.target.mount;
+        let mounts = self.routed.mounts;
         if let Some(origin) = effects.origin.take() {
             return Ok(origin);
         }
@@ -32,10 +33,11 @@ impl Execution<'_> {
             ))
             .await?);
         }
+
         let origin_mount = match effects.issued.as_ref().map(|issued| &issued.entry) {
             // The token store has no seal wrap, but root tokens always do.
             Some(entry) if entry.is_root() => mounts.route("sys/"),
-            // The login that has waited for MFA.
+            // A login that is completed at `sys/mfa/validate` originates from its auth method.
             Some(entry) if mount.kind == "system" => mounts.route(&entry.path),
             Some(_) | None => None,
         };

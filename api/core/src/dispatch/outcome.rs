@@ -1,4 +1,4 @@
-//! What a request leads to: a handler's response or a remembered one, and the HTTP response that it becomes.
+//! The outcome of a request: a handler's response or a replayed one, and its HTTP form.
 
 use strongroom_kit::Response;
 use zeroize::Zeroizing;
@@ -12,9 +12,9 @@ use crate::{
     state::token::IssuedToken,
 };
 
-/// What a request has led to, before that is recorded.
+/// The outcome of a request, before its response record is written.
 pub(super) enum RequestOutcome {
-    /// With the HTTP response, if that is fixed already: it was committed, or is streamed.
+    /// A handler's response, with its HTTP form if that is already fixed because it was committed or is streamed.
     Handled(PipelineResponse, Option<FinalResponse>),
     /// The response that an earlier copy of the request committed.
     Replayed(FinalResponse),
@@ -38,15 +38,15 @@ impl RequestOutcome {
 /// A response that may be sent.
 pub(crate) struct FinalResponse {
     pub(crate) response: response::HttpResponse,
-    /// Log index of its command; 0: it had none.
+    /// Log index of the request's command; 0 if it had none.
     pub(crate) index: u64,
 }
 
 impl PipelineResponse {
-    /// The HTTP response, as a copy.
+    /// Renders a copy as an HTTP response.
     pub(super) fn render(&self, request_id: &str) -> Result<response::HttpResponse, ApiError> {
         match (&self.handler_response.refusal, &self.wrap_info) {
-            // What it has written, wrong passwords for one, is kept all the same.
+            // The handler's writes, such as a count of wrong passwords, are still committed.
             (Some(failure), _) => Ok(ApiError::clone(failure).into_response(false)),
             (None, Some(wrap_info)) => response::HttpResponse::from_wrap_info(wrap_info),
             (None, None) => {
@@ -55,7 +55,7 @@ impl PipelineResponse {
         }
     }
 
-    /// The same for a response that was not committed: long data are moved into it.
+    /// Like [`Self::render`] for a response that was not committed, but moves large data instead of copying it.
     pub(super) fn take_final(&mut self, request_id: &RequestId) -> Result<FinalResponse, ApiError> {
         let id = request_id.to_string();
         let rendered = if self.handler_response.refusal.is_some() || self.wrap_info.is_some() {
@@ -70,7 +70,7 @@ impl PipelineResponse {
     }
 }
 
-/// A remembered response.
+/// A response that was stored with an earlier command under the same request ID.
 pub(crate) struct Replay {
     /// Log index of its command.
     pub(super) index: u64,

@@ -19,7 +19,7 @@ use crate::sys::access::wrapping;
 
 /// How long a client can get a response with a body again.
 const MAX_REPLAY_AGE: Duration = Duration::from_secs(600);
-/// When the response was committed, in seconds since the Unix epoch. Remembered as one of its headers, which every version can read.
+/// The commit time of a response, in seconds since the Unix epoch. Stored as one of its headers, which every version can read.
 static COMMITTED_AT: HeaderName = HeaderName::from_static("x-strongroom-committed-at");
 
 impl Replay {
@@ -30,7 +30,7 @@ impl Replay {
         Ok(RequestOutcome::Replayed(FinalResponse { response, index }))
     }
 
-    /// Why a client that is still authorized does not get the response again.
+    /// The reason not to replay the response to a client that is still authorized, if there is one.
     pub(super) async fn refusal(
         &self,
         routed: &RoutedRequest<'_>,
@@ -38,27 +38,32 @@ impl Replay {
         if is_unwrap(routed) {
             return Ok(Some(wrapping::invalid_wrapping_token()));
         }
-        // A response that was too long to remember is reported when it is returned.
+        // A response that was too long to store is reported by `outcome`.
         let Ok(HttpResponse { headers, body, .. }) =
             HttpResponse::from_idempotency_record(&self.record)
         else {
             return Ok(None);
         };
+
         let committed_at = headers.get(&COMMITTED_AT);
         let committed_at = committed_at.and_then(|value| value.to_str().ok()?.parse().ok());
         let age = committed_at.map(|timestamp| (routed.now_ms / 1000).saturating_sub(timestamp));
         if age.is_some_and(|age| age > MAX_REPLAY_AGE.as_secs()) {
             return Ok(Some(ApiError::BadRequest(format!(
-                "a request with this X-Strongroom-Request-Id was executed more than {} minutes ago, and its response has expired",
+                "a request with this X-Strongroom-Request-Id was executed more than {} minutes \
+                 ago, and its response has expired",
                 MAX_REPLAY_AGE.as_secs() / 60
             ))));
         }
+
         let body = parse_body_fields(&body);
         let has = |name: &str| body.get(name).is_some_and(|value| !value.is_null());
         if routed.api.wrap_ttl.is_some() && (has("data") || has("auth")) {
-            let reason = "a request with this X-Strongroom-Request-Id was executed without response wrapping";
+            let reason = "a request with this X-Strongroom-Request-Id was executed without \
+                          response wrapping";
             return Ok(Some(ApiError::bad_request(reason)));
         }
+
         for (section, name) in [("auth", "client_token"), ("wrap_info", "token")] {
             let issued = body
                 .get(section)
@@ -70,7 +75,8 @@ impl Replay {
                     .await?
                     .is_none()
             {
-                let reason = "permission denied: the token that was issued under this X-Strongroom-Request-Id is no longer valid";
+                let reason = "permission denied: the token that was issued under this \
+                              X-Strongroom-Request-Id is no longer valid";
                 return Ok(Some(ApiError::DeniedBecause(reason.to_owned())));
             }
         }
@@ -83,7 +89,7 @@ pub(super) fn is_unwrap(routed: &RoutedRequest<'_>) -> bool {
     routed.namespace.local_path(&routed.api.path) == "sys/wrapping/unwrap"
 }
 
-/// What is committed of `answer`, for a retry.
+/// Encodes `response` as it is committed for a retry.
 pub(super) fn to_replay_record(
     response: &mut HttpResponse,
     routed: &RoutedRequest<'_>,
@@ -97,7 +103,7 @@ pub(super) fn to_replay_record(
     record
 }
 
-/// The fields of a response body; none if it is no JSON object.
+/// The fields of a response body; empty if it is not a JSON object.
 pub(super) fn parse_body_fields(body: &[u8]) -> RequestFields {
     RequestFields::from(serde_json::from_slice::<Map<_, _>>(body).unwrap_or_default())
 }

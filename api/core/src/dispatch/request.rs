@@ -26,42 +26,41 @@ pub(crate) struct ApiRequest {
     pub(crate) operation: Operation,
     /// Full path: the namespace that the header names, and the decoded path after `/v1/`; may end with a slash.
     pub(crate) path: String,
-    /// How much of it the header has said: that much has to be a namespace.
+    /// Length of the prefix of `path` that came from the namespace header, and so must be a namespace.
     pub(crate) namespace_header_len: usize,
-    /// Where it was sent, if it has been moved to the namespace of a token or lease.
+    /// The namespace that the request was sent to, if it has been moved to that of a token or lease.
     pub(crate) moved_from: Option<crate::state::namespaces::Namespace>,
-    /// What body or query say.
+    /// The fields of the body or the query string.
     pub(crate) fields: RequestFields,
-    /// The body as it came, for endpoints that take bytes; empty for others.
+    /// The raw body, for endpoints that take one; empty for others.
     pub(crate) body: Bytes,
     /// The body of a snapshot restore, which is streamed.
     pub(crate) upload: Option<UploadBody>,
-    /// For the leader and for audit devices.
+    /// Retained for forwarding to the leader, and for audit devices.
     pub(crate) headers: HeaderMap,
     /// `?help=1`.
     pub(crate) wants_help: bool,
-    /// Seconds for which the answer shall be wrapped: `X-Vault-Wrap-TTL`.
+    /// The response-wrapping TTL in seconds: `X-Vault-Wrap-TTL`.
     pub(crate) wrap_ttl: Option<u64>,
     pub(crate) token: Option<Zeroizing<String>>,
-    /// As it came, whether there is a token in it or something else.
+    /// The raw `Authorization` header, whether it holds a token or something else.
     pub(crate) authorization: Option<Zeroizing<String>>,
-    /// Whose token it is, as far as this node knew when the request came in: to be looked up again before anything is done.
+    /// The token's entry as this node had it when the request arrived. It must be revalidated before the request is executed.
     pub(crate) cached_token: Option<CachedToken>,
-    /// Codes of a second factor that came with a login: `X-Vault-MFA`.
+    /// MFA passcodes sent with a login: `X-Vault-MFA`.
     pub(crate) mfa_credentials: MfaPasscodes,
-    /// Who sent it.
     pub(crate) client: ClientAddr,
-    /// What it proves itself with.
+    /// The client's TLS certificates.
     pub(crate) certificates: Certificates,
     /// `X-Vault-No-Request-Forwarding: true`.
     pub(crate) no_forwarding: bool,
-    /// The listener that the client came through lets recovery shares stand in for a token.
+    /// The client's listener accepts recovery shares in place of a token.
     pub(crate) shares_suffice: bool,
-    /// Its client has given it an id, to repeat it.
+    /// The client has set `X-Strongroom-Request-Id`, so that it can retry safely.
     pub(crate) has_client_request_id: bool,
     /// The node that received it from the client has sent it before, and does not know the outcome.
     pub(crate) is_retry: bool,
-    /// Names it in the log, and in the answer.
+    /// Identifies the request in the Raft log and in the response.
     pub(crate) request_id: RequestId,
     pub(crate) deadline: Instant,
     pub(crate) label: Arc<RequestLabel>,

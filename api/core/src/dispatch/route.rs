@@ -22,7 +22,7 @@ use crate::{
 /// The request field that can carry the token instead of a header, on a DR secondary.
 const DR_TOKEN_FIELD: &str = "dr_operation_token";
 
-/// What is known of an endpoint before the request is carried out.
+/// The properties of an endpoint that are needed before the request is executed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EndpointFacts {
     pub(crate) auth: AuthRequirement,
@@ -32,9 +32,9 @@ pub(crate) struct EndpointFacts {
     pub(crate) takes_raw_body: bool,
     pub(crate) supports_head: bool,
     pub(crate) changes_mounts: bool,
-    /// It belongs to a secrets engine or an auth method that this node knows.
+    /// It belongs to a secrets engine or an auth method in this node's mount table.
     pub(crate) is_engine: bool,
-    /// It needs no token, so its handler may look at other credentials: the client's certificate, address or MFA codes.
+    /// It needs no token, so its handler may read other credentials: the client's certificate, address or MFA codes.
     pub(crate) reads_credentials: bool,
 }
 
@@ -57,7 +57,7 @@ impl EndpointFacts {
                         | AuthRequirement::Optional
                 ),
             },
-            // Whoever knows the mount says what is wrong.
+            // The pipeline reports the error, on a node that has the mount.
             None => Self {
                 auth: AuthRequirement::Capability,
                 placement: Placement::AnyNode,
@@ -73,7 +73,7 @@ impl EndpointFacts {
     }
 }
 
-/// What there is to know about the endpoint at `path`, as far as this node knows the mounts: with a sealed node's, only `sys`.
+/// The properties of the endpoint at `path`, according to this node's cached mount table. Without `core` (on a sealed node), only `sys/` is found.
 pub(crate) fn endpoint_facts(
     core: Option<&Core>,
     operation: Operation,
@@ -81,7 +81,7 @@ pub(crate) fn endpoint_facts(
 ) -> EndpointFacts {
     if let Some(relative_path) = path.strip_prefix("sys/") {
         let row = sys::TABLE.row(operation, relative_path).ok();
-        // Where a node answers for itself, it also says what it does not do.
+        // On a node-local path, the node also rejects unsupported operations itself.
         let other_operations = || {
             Operation::ALL
                 .into_iter()
@@ -91,10 +91,11 @@ pub(crate) fn endpoint_facts(
             row.or_else(|| other_operations().find(|row| row.placement == Placement::ThisNode));
         return EndpointFacts::from_row(row, operation);
     }
+
     let mounts = core.map(|core| core.mounts().cached());
     let Some((mount, relative_path)) = mounts.as_ref().and_then(|table| table.route(path)) else {
         return EndpointFacts {
-            // It may be a login to an auth method that this node has not heard of yet.
+            // It may be a login to an auth method that is not in this node's table yet.
             reads_credentials: path.contains(AUTH_PREFIX) && path.contains("/login"),
             ..EndpointFacts::from_row(None, operation)
         };
@@ -111,11 +112,14 @@ pub(crate) fn endpoint_facts(
 
 /// `path` without its trailing slash, if it has one and the mount's `trim_request_trailing_slashes` applies.
 fn trim_trailing_slash<'p>(mount: &Mount, operation: Operation, path: &'p str) -> Option<&'p str> {
-    let applies = mount.config.trim_request_trailing_slashes && operation.has_body();
-    path.strip_suffix('/').filter(|_| applies)
+    if mount.config.trim_request_trailing_slashes && operation.has_body() {
+        path.strip_suffix('/')
+    } else {
+        None
+    }
 }
 
-/// The request with its path [`trimmed`], which is then what policies and audit devices see.
+/// The request after [`trim_trailing_slash`], which is then what policies and audit devices see. `None` if nothing is trimmed.
 fn trimmed_request(mounts: &MountTable, api: &ApiRequest) -> Option<Box<ApiRequest>> {
     if !api.path.ends_with('/') {
         return None;
@@ -135,14 +139,15 @@ fn trimmed_request(mounts: &MountTable, api: &ApiRequest) -> Option<Box<ApiReque
 /// The request with [`DR_TOKEN_FIELD`] as its token, which is what policies, handlers and audit devices then see. `None` without the field.
 fn with_token_from_field(api: &ApiRequest) -> Option<Box<ApiRequest>> {
     let field = api.fields.get(DR_TOKEN_FIELD)?;
-    let token = field.as_str().map(encoding::trimmed);
-    let token = token.filter(|token| !token.is_empty() && api.operation.has_body());
-    let token = token.map(|token| Zeroizing::new(token.to_owned()));
-    let other_fields = api
+    let token = field
+        .as_str()
+        .map(encoding::trimmed)
+        .filter(|token| !token.is_empty() && api.operation.has_body())
+        .map(|token| Zeroizing::new(token.to_owned()));
+    let other_fields: Map<String, Value> = api
         .fields
         .iter()
-        .filter(|(name, _)| *name != DR_TOKEN_FIELD);
-    let other_fields: Map<String, Value> = other_fields
+        .filter(|(name, _)| *name != DR_TOKEN_FIELD)
         .map(|(name, value)| (name.clone(), value.clone()))
         .collect();
     Some(Box::new(ApiRequest {
@@ -161,14 +166,14 @@ pub(super) struct ResolvedRequest {
     on_secondary: bool,
 }
 
-/// The table that serves a request.
+/// The mount and endpoint that serve a request.
 #[derive(Clone, Copy)]
 pub(super) struct RouteTarget<'a> {
     pub(super) mount: &'a Mount,
     pub(super) table: MountEndpoints,
     /// The path inside the mount.
     pub(super) relative_path: &'a str,
-    /// `None`: the table has no such endpoint, and says so itself.
+    /// `None` if the table has no such endpoint; the table then returns the error itself.
     pub(super) row: Option<&'static Row>,
 }
 
@@ -184,7 +189,7 @@ pub(super) struct RoutedRequest<'a> {
     pub(super) target: Option<RouteTarget<'a>>,
     /// The cluster is a DR secondary.
     pub(super) on_secondary: bool,
-    /// Also one that this version cannot serve.
+    /// The mount of the path, even if this version cannot serve it.
     mount: Option<&'a Mount>,
 }
 
@@ -204,6 +209,7 @@ pub(super) async fn resolve(
             on_secondary,
         });
     }
+
     let trimmed = trimmed_request(&mounts, api);
     let api = trimmed.as_deref().unwrap_or(api);
     let mut rewritten = None;
@@ -239,7 +245,8 @@ impl ResolvedRequest {
         api: &'a ApiRequest,
         mode: DispatchMode<'a>,
     ) -> Result<RoutedRequest<'a>, ApiError> {
-        let (mounts, api) = (&*self.mounts, self.rewritten.as_deref().unwrap_or(api));
+        let mounts = &*self.mounts;
+        let api = self.rewritten.as_deref().unwrap_or(api);
         let route = mounts.route(&api.path);
         let namespace = route.map_or_else(
             || mounts.namespace_of(&api.path),
@@ -255,12 +262,14 @@ impl ResolvedRequest {
                 row: table.row(api.operation, relative_path).ok(),
             })
         });
+
         let level = core.storage().feature_level();
         if matches!(mode, DispatchMode::Prepare)
             && !target.is_some_and(|candidate| candidate.runs_on_follower(level))
         {
             return Err(ApiError::NotLeader);
         }
+
         Ok(RoutedRequest {
             node,
             core,
@@ -297,15 +306,15 @@ impl RouteTarget<'_> {
 }
 
 impl RoutedRequest<'_> {
-    /// Who may call the endpoint. A missing one needs the same rights as any other, so that nobody learns which exist.
+    /// The authentication that the endpoint requires. A missing endpoint needs the same capabilities as any other, so that a client cannot probe which exist.
     pub(super) fn auth_requirement(&self) -> AuthRequirement {
         let row = self.target.and_then(|target| target.row);
         row.map_or(AuthRequirement::Capability, |row| row.auth)
     }
 
-    /// Why there is no target.
+    /// The error for a request without a target.
     pub(super) fn no_target_error(&self) -> ApiError {
-        // Not 404, which clients take for a secret that does not exist.
+        // An unsupported mount does not return 404, which clients take for a secret that does not exist.
         let unsupported = self.mount.and_then(|mount| mount.check_supported().err());
         unsupported
             .unwrap_or_else(|| sys::no_handler_error(self.namespace.local_path(&self.api.path)))

@@ -1,4 +1,4 @@
-//! The gate of a DR secondary: which endpoints it serves, and to whom.
+//! The gate of a DR secondary: which endpoints it serves, and to which callers.
 //!
 //! Invariants
 //! - An endpoint that is not listed here is refused, whatever the token.
@@ -80,7 +80,7 @@ const OPERATOR_PATTERNS: &[&str] = &[
     "version-history",
 ];
 
-/// To whom a secondary serves an endpoint.
+/// Which callers may use an endpoint on a secondary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SecondaryAccess {
     Unauthenticated,
@@ -88,7 +88,7 @@ pub(crate) enum SecondaryAccess {
     Disabled,
 }
 
-/// `path` is the full path, so nothing in a child namespace is served.
+/// Classifies an endpoint. `path` is the full path, so nothing in a child namespace is served.
 pub(crate) fn access(operation: Operation, path: &str) -> SecondaryAccess {
     let relative_path = path.strip_prefix("sys/");
     let Some(row) =
@@ -106,7 +106,7 @@ pub(crate) fn access(operation: Operation, path: &str) -> SecondaryAccess {
     }
 }
 
-/// The error for what a secondary does not serve.
+/// The error for an endpoint that a secondary does not serve.
 pub(crate) fn disabled_error() -> ApiError {
     ApiError::bad_request(DISABLED_ON_SECONDARY)
 }
@@ -117,7 +117,7 @@ pub(super) async fn is_dr_secondary(core: &Core, api: &ApiRequest) -> Result<boo
     if barrier.dr_role().mode == DrMode::Disabled {
         return Ok(false);
     }
-    // A primary's node that cannot open a new keyring must still report metrics, step down and seal.
+    // A primary's node that cannot decrypt a new keyring must still report metrics, step down and seal.
     if let Err(error) = barrier.catch_up().await
         && (barrier.dr_role().is_secondary()
             || access(api.operation, &api.path) == SecondaryAccess::Disabled)
@@ -127,7 +127,7 @@ pub(super) async fn is_dr_secondary(core: &Core, api: &ApiRequest) -> Result<boo
     Ok(barrier.dr_role().is_secondary())
 }
 
-/// Why the request is refused before its token is looked up.
+/// The reason to refuse the request before its token is looked up, if there is one.
 pub(super) fn refusal(routed: &RoutedRequest<'_>) -> Option<ApiError> {
     let api = routed.api;
     if !routed.on_secondary {
@@ -148,7 +148,7 @@ pub(crate) fn is_operation_token(node: &dyn LocalNode, token: &str) -> bool {
     node.dr().is_some_and(|dr| dr.is_operation_token(token))
 }
 
-/// The holder of `token`, if a secondary accepts it from `client`.
+/// The caller that `token` authenticates, if a secondary accepts it from `client`.
 pub(crate) async fn authenticate_operator(
     node: &dyn LocalNode,
     core: &Core,
@@ -170,9 +170,10 @@ pub(crate) async fn authenticate_operator(
     }))
 }
 
-/// The error for any other token.
+/// The error for a token that a secondary does not accept.
 pub(super) fn not_an_operator_error() -> ApiError {
-    let reason = "permission denied: a DR secondary accepts only a DR operation token or a valid batch token of its primary";
+    let reason = "permission denied: a DR secondary accepts only a DR operation token or a valid \
+                  batch token of its primary";
     ApiError::DeniedBecause(reason.to_owned())
 }
 
@@ -182,12 +183,13 @@ pub(super) fn explain_audit_failure(routed: &RoutedRequest<'_>, error: ApiError)
         return error;
     }
     ApiError::Refused(format!(
-        "{AuditError}: a DR secondary uses the audit devices of its primary; the server log names the destination of each device that \
-         fails; make one of them accept records from the nodes of this cluster, then try again"
+        "{AuditError}: a DR secondary uses the audit devices of its primary; the server log names \
+         the destination of each device that fails; make one of them accept records from the \
+         nodes of this cluster, then try again"
     ))
 }
 
-/// The capabilities that a policy gives, with `sudo` where a secondary does not require it.
+/// The capabilities that the policies grant, plus `sudo` where a secondary does not require it.
 pub(super) fn effective_capabilities(
     routed: &RoutedRequest<'_>,
     granted: Capabilities,

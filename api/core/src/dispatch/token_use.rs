@@ -22,11 +22,11 @@ use crate::{
     storage::{Batch, Layer, Storage, StorageError},
 };
 
-/// IDs under which a use is tried while other requests change the token.
+/// Maximum number of request IDs under which a use is tried while other requests change the token.
 const MAX_USE_ATTEMPTS: usize = 32;
-/// For committing a use: the deadline of a snapshot is a day away.
+/// Timeout for committing a use. The request's own deadline is a day away for a snapshot.
 const USE_TIMEOUT: Duration = Duration::from_secs(15);
-/// For removing a token that is used up. If that fails, the expiry sweep removes it.
+/// Timeout for removing a token that is used up. If that fails, the expiry sweep removes it.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a request costs its token.
@@ -38,7 +38,7 @@ pub(super) enum TokenUse<'a> {
     Committed(Box<AuthenticatedCaller>),
 }
 
-/// Whether the request costs a use. Requests that clients send by themselves to find their way are free, and so is a replay.
+/// Whether the request consumes a use. The discovery requests that clients send automatically are free, and so is a replay.
 pub(super) fn consumes_use(
     routed: &RoutedRequest<'_>,
     caller: Option<&AuthenticatedCaller>,
@@ -55,16 +55,18 @@ pub(super) fn consumes_use(
 }
 
 impl<'a> TokenUse<'a> {
-    /// For a request that has no other effect than its command.
+    /// The use of a request that has no other effect than its command.
     pub(super) fn in_command(
         routed: &RoutedRequest<'_>,
         caller: Option<&'a AuthenticatedCaller>,
     ) -> Self {
-        let counted = caller.filter(|_| consumes_use(routed, caller));
-        counted.map_or(Self::Free, Self::Pending)
+        match caller {
+            Some(caller) if consumes_use(routed, Some(caller)) => Self::Pending(caller),
+            Some(_) | None => Self::Free,
+        }
     }
 
-    /// Commits the use now if the handler has effects outside its transaction. Only after the request is audited.
+    /// Commits the use now if the handler has effects outside its transaction. Must be called only after the request is audited.
     pub(super) async fn begin(
         routed: &RoutedRequest<'_>,
         caller: Option<&'a AuthenticatedCaller>,
@@ -118,13 +120,14 @@ impl<'a> TokenUse<'a> {
             .is_some_and(|caller| caller.cached_token.entry.num_uses == 1)
     }
 
-    /// Removes the token after its last use. `remembered`: the response, if no other command has it.
+    /// Removes the token after its last use. `replay_record` is the response to store, or empty if another command has stored it.
     pub(super) async fn remove_token(&self, routed: &RoutedRequest<'_>, replay_record: &[u8]) {
         let Some(AuthenticatedCaller { cached_token, .. }) = self.caller_after_commit() else {
             return;
         };
         let removal = async {
-            let (storage, mut batch) = (storage_from_any_node(routed), Batch::default());
+            let storage = storage_from_any_node(routed);
+            let mut batch = Batch::default();
             token::revoke(&storage, &cached_token.id, &cached_token.entry, &mut batch).await?;
             let id = match replay_record {
                 [] => RequestId::random(),
@@ -150,7 +153,7 @@ pub(super) fn storage_from_any_node(routed: &RoutedRequest<'_>) -> Storage {
     routed.core.storage().guarded(Arc::default())
 }
 
-/// The IDs of the request's use. They do not change when the request is decided again, and a use does not count as its change.
+/// The request IDs under which the use is committed. They stay the same when the request is executed again, and differ from its own ID, so a use does not count as its command.
 fn use_request_ids(routed: &RoutedRequest<'_>) -> impl Iterator<Item = RequestId> + use<> {
     let api = routed.api;
     let first_id = api.label.id.get();
@@ -185,14 +188,17 @@ async fn commit_use(routed: &RoutedRequest<'_>) -> Result<token::CachedToken, Ap
         let looked_up = core.tokens().lookup(core.storage(), token).await?;
         looked_up.ok_or_else(invalid_token)
     };
+
     let has_used_token = &api.label.has_used_token;
     if is_use_committed(routed).await? {
         has_used_token.store(true, Ordering::Relaxed);
         return Ok(current_token().await?.before_use());
     }
+
     let deadline = api.deadline.min(Instant::now() + USE_TIMEOUT);
     let permit = tokio::time::timeout_at(deadline.into(), core.token_use_lock()).await;
     let _permit = permit.map_err(|_| StoreError::Busy)?;
+
     for id in use_request_ids(routed) {
         if storage.idempotency_record(&id).await?.is_some() {
             continue;
@@ -201,6 +207,7 @@ async fn commit_use(routed: &RoutedRequest<'_>) -> Result<token::CachedToken, Ap
         if cached_token.entry.is_expired(routed.now_ms) {
             return Err(invalid_token());
         }
+
         let mut batch = Batch::default();
         token::uses::reserve(storage.barrier(), &cached_token, routed.now_ms, &mut batch)?;
         match storage.commit_with(batch, &id, &[], deadline).await {

@@ -21,13 +21,13 @@ use crate::{
     state::{core::Core, mounts, namespaces::Namespace, token::AuthenticatedCaller},
 };
 
-/// Bytes of the path, and of all headers together, beyond which they are not recorded for a request without a valid token.
+/// For a request without a valid token, the size limit of the recorded path, token, error, data, and all headers together.
 const MAX_UNAUTHENTICATED_BYTES: usize = 1024;
 /// Marks the record of a replayed response.
 const REPLAYED_WARNING: &str =
     "replayed: this response was first returned to an earlier request with the same ID";
 
-/// What the records are about.
+/// The request that the records describe.
 #[derive(Clone, Copy)]
 pub(super) struct AuditSubject<'a> {
     pub(super) api: &'a ApiRequest,
@@ -39,23 +39,29 @@ pub(super) struct AuditSubject<'a> {
     pub(super) now_ms: u64,
 }
 
-/// See the module's description.
+/// Writes the request record and the response record of one request.
 pub(super) struct AuditTrail<'a> {
     audit: &'a AuditBroker,
     subject: AuditSubject<'a>,
     id: String,
-    /// All that the caller's token has.
+    /// The caller's token policies and identity policies.
     policies: Cow<'a, [String]>,
     auth_key: Option<AuthKey>,
-    /// What the request record left for the response record: its text, and what policies decided.
-    request_record: OnceLock<(CachedRequestRecords, Option<bool>)>,
+    request_record: OnceLock<LoggedRequest>,
     /// Set for a request without a valid token: how many such requests before it were not recorded.
     suppressed: Option<u64>,
     /// See [`AuditTrail::abbreviated`].
     is_abbreviated: bool,
 }
 
-/// Those of the token and of its entity, sorted.
+/// The parts of the request record that the response record reuses.
+struct LoggedRequest {
+    formatted: CachedRequestRecords,
+    /// Whether the policies allowed the request; `None` if they were not evaluated.
+    allowed: Option<bool>,
+}
+
+/// The policies of the token and of its entity, sorted and without duplicates.
 fn all_policies(caller: &AuthenticatedCaller) -> Cow<'_, [String]> {
     let token_policies = caller.cached_token.entry.policies.as_slice();
     let identity_policies = caller.effective_policies.identity_policies.as_slice();
@@ -70,23 +76,20 @@ fn all_policies(caller: &AuthenticatedCaller) -> Cow<'_, [String]> {
 }
 
 impl<'a> AuditTrail<'a> {
-    /// `None` without audit devices.
+    /// Returns `None` if no audit device is enabled.
     pub(super) fn new(audit: &'a AuditBroker, subject: AuditSubject<'a>) -> Option<Self> {
-        audit.is_enabled().then(|| Self {
+        if !audit.is_enabled() {
+            return None;
+        }
+        Some(Self {
             audit,
             subject,
             id: subject.api.request_id.to_string(),
             policies: subject.caller.map(all_policies).unwrap_or_default(),
             auth_key: subject.caller.map(|caller| {
-                let (cached_token, policy_version) = (
-                    &caller.cached_token,
-                    caller.policy_version().unwrap_or_default(),
-                );
-                (
-                    cached_token.id.clone(),
-                    cached_token.mod_index,
-                    policy_version,
-                )
+                let token = &caller.cached_token;
+                let policy_version = caller.policy_version().unwrap_or_default();
+                (token.id.clone(), token.mod_index, policy_version)
             }),
             request_record: OnceLock::new(),
             suppressed: None,
@@ -94,7 +97,7 @@ impl<'a> AuditTrail<'a> {
         })
     }
 
-    /// For a request without a valid token that changes nothing. Anybody can send those, so their records are short, and `None` once there are too many.
+    /// The trail of a request that has no valid token and changes nothing. Any client can send those, so their records are abbreviated, and this returns `None` once there are too many.
     pub(super) fn unauthenticated(core: &'a Core, subject: AuditSubject<'a>) -> Option<Self> {
         let trail = Self::new(core.audit(), subject)?;
         let budget = core.audit_budget();
@@ -104,7 +107,7 @@ impl<'a> AuditTrail<'a> {
         })
     }
 
-    /// Leaves out a long path, headers and data: for a request that anybody can send.
+    /// Truncates a long path, and omits long headers and data. For a request that an unauthenticated client can send.
     pub(super) fn abbreviated(self) -> Self {
         Self {
             is_abbreviated: true,
@@ -113,7 +116,8 @@ impl<'a> AuditTrail<'a> {
     }
 
     fn base_record(&self) -> AuditRecord<'_> {
-        let (subject, api) = (&self.subject, self.subject.api);
+        let subject = &self.subject;
+        let api = subject.api;
         let token = api.token.as_ref().map_or("", |token| token.as_str());
         let auth = subject.caller.map(|caller| {
             let entry = &caller.cached_token.entry;
@@ -134,6 +138,7 @@ impl<'a> AuditTrail<'a> {
                 ..AuditAuth::default()
             }
         });
+
         let mount = subject.mount.map(|mount| AuditMount {
             path: &mount.path,
             kind: &mount.kind,
@@ -143,6 +148,7 @@ impl<'a> AuditTrail<'a> {
             plain_request_keys: &mount.config.audit_non_hmac_request_keys,
             plain_response_keys: &mount.config.audit_non_hmac_response_keys,
         });
+
         let mut record = AuditRecord {
             time_ms: subject.now_ms,
             id: &self.id,
@@ -164,19 +170,17 @@ impl<'a> AuditTrail<'a> {
             mount,
             ..AuditRecord::default()
         };
+
         if self.is_abbreviated {
             let header_bytes: usize = api.headers.values().map(|value| value.len()).sum();
-            record.headers = record
-                .headers
-                .filter(|_| header_bytes <= MAX_UNAUTHENTICATED_BYTES);
+            if header_bytes > MAX_UNAUTHENTICATED_BYTES {
+                record.headers = None;
+            }
             record.path = truncate_unauthenticated(record.path);
             record.client_token = truncate_unauthenticated(token);
-            let is_small =
-                |fields: &&RequestFields| recorded_len(fields) <= MAX_UNAUTHENTICATED_BYTES;
-            record.fields = record
-                .fields
-                .filter(is_small)
-                .filter(|_| self.suppressed.is_none());
+            if recorded_len(&api.fields) > MAX_UNAUTHENTICATED_BYTES || self.suppressed.is_some() {
+                record.fields = None;
+            }
         }
         record
     }
@@ -196,14 +200,17 @@ impl<'a> AuditTrail<'a> {
         }
         let is_denied = refusal.is_some_and(|error| error.status() == StatusCode::FORBIDDEN);
         let record = AuditRecord {
-            // Without a token no policy was asked.
+            // Without a token, no policy was evaluated.
             allowed: (refusal.is_none() || self.subject.caller.is_some()).then_some(!is_denied),
             error: &error,
             ..self.base_record()
         };
-        let (queued, cached) = self.audit.queue_request(&record).await;
-        // A request begins once.
-        let _ = self.request_record.set((cached, record.allowed));
+        let (queued, formatted) = self.audit.queue_request(&record).await;
+        // Cannot fail: a trail writes one request record.
+        let _ = self.request_record.set(LoggedRequest {
+            formatted,
+            allowed: record.allowed,
+        });
         queued
     }
 
@@ -246,6 +253,7 @@ impl<'a> AuditTrail<'a> {
             uses: issued.entry.num_uses,
             ..AuditAuth::default()
         });
+
         let wrap_info = response
             .wrap_info
             .as_deref()
@@ -257,6 +265,7 @@ impl<'a> AuditTrail<'a> {
                 creation_path: &wrap_info.creation_path,
                 wrapped_accessor: &wrap_info.wrapped_accessor,
             });
+
         let handler_response = &response.handler_response;
         let raw = raw_body_as_json(handler_response)?;
         let data = raw.as_ref().or(handler_response.data.as_ref());
@@ -286,11 +295,13 @@ impl<'a> AuditTrail<'a> {
             None if body.is_empty() || body.contains_key("errors") => None,
             None => Some(object_to_json_bytes(&body)?),
         };
+
         let field = |section: &str, name: &str| body.get(section)?.get(name)?.as_str();
         let error = body
             .get("errors")
             .and_then(|errors| errors.get(0)?.as_str());
         let lease_id = body.get("lease_id").and_then(Value::as_str);
+
         self.write_response(&AuditResponse {
             lease_id: lease_id.unwrap_or_default(),
             data: data.as_ref().map(|data| data.as_slice()),
@@ -316,14 +327,14 @@ impl<'a> AuditTrail<'a> {
     async fn write_response(&self, response: &AuditResponse<'_>) -> Result<(), ApiError> {
         let request_record = self.request_record.get();
         let record = AuditRecord {
-            allowed: request_record.and_then(|(_, allowed)| *allowed),
+            allowed: request_record.and_then(|logged| logged.allowed),
             error: response.error,
             ..self.base_record()
         };
         let written = self.audit.log_response(
             &record,
             response,
-            request_record.map(|(request_record, _)| request_record),
+            request_record.map(|logged| &logged.formatted),
         );
         Ok(written.await?)
     }
@@ -355,7 +366,7 @@ fn recorded_len(fields: &RequestFields) -> usize {
     object_len(fields)
 }
 
-/// A response that is no JSON, as the object that Vault records for it.
+/// Converts a response that is not JSON to the object that Vault records for it.
 fn raw_body_as_json(response: &Response) -> Result<Option<ZeroizingVec>, ApiError> {
     #[derive(Serialize)]
     struct AuditRawBody {

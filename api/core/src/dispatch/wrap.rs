@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl Execution<'_> {
-    /// Wraps the answer, if that is wanted and there is something in it.
+    /// Wraps the response, if the client has requested that and the response has data or a token.
     pub(super) fn wrap_response(
         &self,
         api_response: &Response,
@@ -40,17 +40,17 @@ impl Execution<'_> {
             )?;
             return Ok(Some(wrapped));
         }
-        let Some(ttl) = self
-            .routed
-            .api
-            .wrap_ttl
-            .filter(|_| api_response.data.is_some() || api_response.auth.is_some())
-        else {
+
+        let Some(ttl) = self.routed.api.wrap_ttl else {
             return Ok(None);
         };
+        if api_response.data.is_none() && api_response.auth.is_none() {
+            return Ok(None);
+        }
         if matches!(api_response.envelope, Envelope::Raw(_)) {
             return Err(ApiError::bad_request("this response cannot be wrapped"));
         }
+
         let rendered = response::HttpResponse::from_response(
             api_response,
             &self.routed.api.request_id.to_string(),
@@ -71,7 +71,7 @@ impl Execution<'_> {
         .map(Some)
     }
 
-    /// Puts an answer into the cubbyhole of a new token.
+    /// Stores a response in the cubbyhole of a new wrapping token.
     fn store_in_cubbyhole(
         &self,
         response_body: &[u8],
@@ -90,6 +90,7 @@ impl Execution<'_> {
             self.routed.now_ms,
             batch,
         )?;
+
         let cubbyhole_mount = self
             .routed
             .mounts
@@ -102,13 +103,15 @@ impl Execution<'_> {
         let mut value = sys::access::wrapping::encode_wrapped_response(response_body)?;
         let layer = wrapped::response_layer(self.storage, origin.layer);
         batch.put(storage_path, std::mem::take(&mut *value), layer);
-        // A conversion after a change of the mount's layer would miss it. A follower's guard has this condition already.
+
+        // The conversion that follows a change of the mount's layer would miss this value. A follower's guard already has this condition.
         if let Some(mount) = self.routed.mounts.find_by_uuid(&origin.mount_uuid)
             && mount.may_change_seal_wrap()
             && !self.storage.is_guarded()
         {
             batch.check_layer(mount.layer_source());
         }
+
         let original_namespace = self.routed.api.moved_from.as_ref();
         Ok(WrapInfo {
             token: issued.token.into(),

@@ -55,7 +55,7 @@ pub enum Format0RecordError {
     /// A value lacks the layer that its mount promises.
     #[error("the seal-wrapped mount `{0}` holds a secret that is not seal-wrapped")]
     NotWrapped(String),
-    /// The new records were not encrypted.
+    /// The new records could not be encrypted.
     #[error("encrypting the converted records failed")]
     Encrypt(#[source] BarrierError),
 }
@@ -105,7 +105,7 @@ struct MountContents {
     has_unwrapped: bool,
 }
 
-/// Takes the rows one by one, in any order.
+/// Converts the rows of a format 0 state, which it takes one by one, in any order.
 pub struct Format0Converter<'a> {
     barrier: &'a dyn Barrier,
     wrap: &'a dyn SealWrap,
@@ -139,6 +139,7 @@ impl<'a> Format0Converter<'a> {
         })?;
         let path =
             path.ok_or_else(|| Format0RecordError::Unknown(format!("`{}`", key.escape_ascii())))?;
+
         let decrypt_error = |source| Format0RecordError::Decrypt(redacted_path(&path), source);
         let is_wrapped = self.wrap.wrapped_by(stored).is_some();
         let value = if is_wrapped {
@@ -152,6 +153,7 @@ impl<'a> Format0Converter<'a> {
             self.barrier.decrypt(&path, stored)
         };
         let value = value.map_err(decrypt_error)?;
+
         let segments: Vec<&str> = path.split('/').collect();
         match (segments.as_slice(), is_wrapped) {
             (["logical", uuid, _, ..], _) => {
@@ -168,7 +170,7 @@ impl<'a> Format0Converter<'a> {
             (["core", "snapshot-auto", "status", ..], false) => {
                 parse::<SnapshotScheduleStatus>(&path, &value)?;
             }
-            // Only its log index counts.
+            // Only its log index matters.
             (["core", "mounts-version"], false) => {
                 self.batch.put(&path, Vec::new(), Layer::Barrier);
             }
@@ -230,7 +232,9 @@ impl<'a> Format0Converter<'a> {
         if self.root_tokens != 1 {
             return Err(Format0RecordError::RootTokens(self.root_tokens));
         }
-        let (mut kv_mounts, mut secrets) = (0, 0);
+
+        let mut kv_mounts = 0;
+        let mut secrets = 0;
         for mount in self.mounts.iter().filter(|mount| !mount.tainted) {
             let contents = self.contents.remove(&mount.uuid).unwrap_or_default();
             if mount.seal_wrap && contents.has_unwrapped {
@@ -239,10 +243,12 @@ impl<'a> Format0Converter<'a> {
             kv_mounts += usize::from(matches!(mount.kind.as_str(), "kv" | "generic"));
             secrets += contents.secrets;
         }
+
         let [.., mut token_mount] = mounts::built_in_mounts(&namespaces::ROOT);
         token_mount.assign_identifiers(&self.barrier.hmac("mount", b"auth/token/"));
         mounts::put(&mut self.batch, &token_mount);
         effective_policies::bump_version(&mut self.batch);
+
         let id = RequestId::random();
         let encrypted = storage::encrypt(self.barrier, self.wrap, self.batch, &id).await;
         Ok(Format0Conversion {
@@ -253,13 +259,13 @@ impl<'a> Format0Converter<'a> {
     }
 }
 
-/// The parser's message is dropped: it may quote the plaintext.
+/// Decodes a record. The parser's message is dropped, because it may quote the plaintext.
 fn parse<T: DeserializeOwned>(path: &str, value: &[u8]) -> Result<T, Format0RecordError> {
     strongroom_kit::record::decode(value)
         .map_err(|_| Format0RecordError::Malformed(redacted_path(path)))
 }
 
-/// The first two segments of `path`: they say what kind of record it is, or which mount's.
+/// The first two segments of `path`, which identify the kind of record or its mount.
 fn redacted_path(path: &str) -> String {
     match path.match_indices('/').nth(1) {
         Some((offset, _)) => format!("`{}/…`", path.get(..offset).unwrap_or_default()),

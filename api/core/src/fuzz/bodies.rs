@@ -1,4 +1,4 @@
-//! JSON bodies, forms and request targets, and from there the kit's field decoder.
+//! Fuzz targets for JSON bodies, forms and request targets, and through them the kit's field decoder.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Uri, header::CONTENT_TYPE};
@@ -126,14 +126,14 @@ fn check_target(input: &[u8]) -> bool {
     true
 }
 
-/// A client can write back what it reads, and a change to nothing equals a creation.
+/// Asserts that a client can write back what it reads, and that an update of a missing role equals a creation.
 fn check_round_trip(fields: &Map<String, Value>) {
     let Some(role) = parse_params::<FuzzRole>(fields) else {
         return;
     };
     let _ = role.token.check();
     let change = parse_params::<PartialUpdate<FuzzRole>>(fields).unwrap();
-    // `null` means more in a change.
+    // `null` has an additional meaning in an update.
     if !fields.values().any(Value::is_null) {
         assert_eq!(change.apply_to(None).unwrap(), role);
     }
@@ -143,9 +143,9 @@ fn check_round_trip(fields: &Map<String, Value>) {
     );
 }
 
-fn parse_params<A: Params>(fields: &Map<String, Value>) -> Option<A> {
+fn parse_params<P: Params>(fields: &Map<String, Value>) -> Option<P> {
     let raw_fields = fields
         .iter()
         .map(|(name, value)| RawField::from_json(name, value));
-    A::take(&raw_fields.collect::<Vec<_>>(), &mut Vec::new()).ok()
+    P::take(&raw_fields.collect::<Vec<_>>(), &mut Vec::new()).ok()
 }

@@ -1,4 +1,4 @@
-//! The kit's HCL parser, ACL policies and password policies.
+//! Fuzz targets for the kit's HCL parser, ACL policies and password policies.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ fn policy_seeds() -> Vec<Vec<u8>> {
     ])
 }
 
-/// The tree reads the same as JSON. A policy compiles, and an allowed request gets the rights that are reported for its path.
+/// Asserts that the tree survives a round trip through JSON, and that an allowed request gets the capabilities that are reported for its path.
 fn check_policy(input: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(input) else {
         return false;
@@ -38,6 +38,7 @@ fn check_policy(input: &[u8]) -> bool {
             return false;
         }
     };
+
     let labels = hcl::labelled_blocks(&items, "path").unwrap_or_default();
     let paths = labels.iter().take(3).map(|(label, _)| label.name.clone());
     let paths: Vec<_> = paths.chain(["kv/a".to_owned()]).collect();

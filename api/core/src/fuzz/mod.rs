@@ -5,7 +5,7 @@ mod bodies;
 mod hcl;
 mod templates;
 
-/// Returns valid inputs; checks one input, and returns whether the parser accepted it.
+/// A function that returns valid inputs, and one that checks an input and returns whether the parser accepted it.
 pub type FuzzTarget = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
 /// Request bodies, query strings and the fields in them.
@@ -28,8 +28,8 @@ fn every_parser_accepts_its_seeds() {
         .into_iter()
         .enumerate()
     {
-        for (at, seed) in seeds().iter().enumerate() {
-            assert!(check(seed), "parser {parser}, seed {at}");
+        for (index, seed) in seeds().iter().enumerate() {
+            assert!(check(seed), "parser {parser}, seed {index}");
         }
     }
 }

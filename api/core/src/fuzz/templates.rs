@@ -1,4 +1,4 @@
-//! Username templates, and identity templates in policies and roles.
+//! Fuzz targets for username templates, and for identity templates in policies and roles.
 
 use std::sync::Arc;
 
@@ -8,7 +8,6 @@ use strongroom_kit::{Capabilities, Operation, template::UsernameTemplate};
 use super::{FuzzTarget, seeds};
 use crate::state::policy::{Acl, AclPolicy, PolicySubject};
 
-/// Bytes.
 const MAX_OUTPUT_BYTES: usize = 64 << 10;
 
 pub(super) const PARSERS: &[FuzzTarget] = &[
@@ -24,7 +23,7 @@ fn username_seeds() -> Vec<Vec<u8>> {
     ])
 }
 
-/// The output is bounded.
+/// Asserts that the output is bounded.
 fn check_username_template(input: &[u8]) -> bool {
     let fields = [("DisplayName", "tökän-İß-name"), ("RoleName", "web-app")];
     let Ok(text) = str::from_utf8(input) else {
@@ -61,7 +60,7 @@ pub(super) fn subject_named(value: &str) -> PolicySubject {
     .unwrap()
 }
 
-/// An entity that is named like a wildcard does not reach the path of another one.
+/// Asserts that an entity named like a wildcard cannot read the path of another one.
 fn check_identity_template(input: &[u8]) -> bool {
     let Ok(template) = str::from_utf8(input) else {
         return false;
@@ -72,6 +71,7 @@ fn check_identity_template(input: &[u8]) -> bool {
     let (Some(path), Ok(policy)) = (path, AclPolicy::parse("fuzz", &text)) else {
         return false;
     };
+
     let policies = [Arc::new(policy)];
     let can_read = |subject: &PolicySubject| {
         let acl = Acl::new(&policies, subject);

@@ -1,11 +1,10 @@
-//! Who gets in: the token is looked up before anything of a body is read, and decides how much the request may take.
+//! Admission: the token is looked up before any of the body is read, and determines the resources that the request may use.
 //!
 //! Invariants
-//! - Without a valid token a request gets little: a small body, a short time for it, few places of which one may be taken away again
-//!   ([`FairSlotPool`](crate::slots::FairSlotPool)); and the end of it is 403, unless the endpoint needs no token.
-//! - A valid token is never refused because this node lags: who is not known here is looked for again after a linearizable barrier.
-//! - Nor because this node has lost its HSM: the request is admitted, and the node that executes it decides.
-//! - This opens no door: the node that carries the request out looks the token up again at that moment.
+//! - A request without a valid token gets a small body, a short time to send it, and a slot from which it may be evicted ([`FairSlotPool`](crate::slots::FairSlotPool)). It ends with 403, unless the endpoint needs no token.
+//! - A valid token is never refused because this node lags: a token that is not found here is looked up again after a linearizable barrier.
+//! - Nor is it refused because this node has lost its HSM: the request is admitted, and the node that executes it decides.
+//! - Admission grants no access: the node that executes the request looks the token up again at that moment.
 
 use std::{
     pin::pin,
@@ -23,7 +22,7 @@ use zeroize::Zeroizing;
 use super::{
     HttpServer, RequestBody,
     client::ApiConnection,
-    limits::{RequestPermit, TOO_MANY_UNAUTHENTICATED},
+    limits::{RequestPermit, SlotLifetime, TOO_MANY_UNAUTHENTICATED},
     request::{self, BodyBounds},
     slots::FairSlot,
 };
@@ -38,43 +37,42 @@ use crate::{
     state::{core::Core, mounts::AUTH_PREFIX, namespaces, token::CachedToken},
 };
 
-/// Largest body of a request without a valid token, bytes: a certificate for a join, keys for an init.
+/// Largest body of a request without a valid token. It must fit a certificate for a join, or the keys for an init.
 const MAX_UNAUTHENTICATED_BODY_BYTES: usize = 256 << 10;
-/// For the whole of it.
+/// Timeout for reading the whole body of a request without a valid token.
 const UNAUTHENTICATED_BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Most room that is made for a body before it arrives, bytes.
+/// Maximum memory that is allocated for a body before it arrives.
 const MAX_PREALLOCATED_BODY_BYTES: usize = 32 << 10;
-/// What is still taken of the body of a restore that is refused: a client that is cut off while it sends does not see
-/// the answer.
+/// How much of a refused request's body is still read: a client that is cut off while it sends does not see the response.
 const MAX_DRAIN_BYTES: usize = 32 << 20;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A request that may go on.
+/// A request that has passed admission.
 pub(super) struct AdmittedRequest<'s> {
-    /// What there is on an unsealed node. `None` only for endpoints about the node itself.
+    /// The state of the unsealed node. `None` only for endpoints about the node itself.
     pub(super) core: Option<Arc<Core>>,
-    /// Whose token it shows.
+    /// The entry of the request's token, if admission has found it.
     pub(super) cached_token: Option<CachedToken>,
     pub(super) permit: AdmissionPermit<'s>,
-    /// Whether it was held: its client may have gone away meanwhile.
+    /// Whether admission may have waited, so that the client may have disconnected meanwhile.
     pub(super) has_waited: bool,
 }
 
-/// What a request may take.
+/// The capacity that an admitted request holds until it is done.
 pub(super) enum AdmissionPermit<'s> {
-    /// It has shown a valid token.
+    /// The request has a valid token.
     Authenticated(RequestPermit<'s>),
     Unauthenticated(FairSlot),
-    /// It asks how the node is, which must get through, or an overloaded node is taken for a dead one.
+    /// A query for the node's status. It is never limited, or an overloaded node would be taken for a dead one.
     NodeStatus,
 }
 
-/// A request's head, as far as it matters here.
+/// The parts of a request's head that admission needs.
 pub(super) struct AdmissionRequest<'a> {
     pub(super) operation: Operation,
     /// The full path.
     pub(super) path: &'a str,
-    /// Of its endpoint, as far as this node knew the mounts when it came.
+    /// The endpoint's properties, according to this node's mount table when the request arrived.
     pub(super) facts: EndpointFacts,
     pub(super) token: Option<&'a Zeroizing<String>>,
     pub(super) headers: &'a HeaderMap,
@@ -83,7 +81,7 @@ pub(super) struct AdmissionRequest<'a> {
 }
 
 impl AdmissionRequest<'_> {
-    /// Whether the endpoint needs no token from who shows what this request does.
+    /// Whether the endpoint can serve this request without a valid token.
     fn needs_no_token(&self, facts: EndpointFacts) -> bool {
         match facts.auth {
             AuthRequirement::None | AuthRequirement::Optional => true,
@@ -96,13 +94,14 @@ impl AdmissionRequest<'_> {
 }
 
 impl HttpServer {
-    /// Finds out who asks, waiting until `until` for what is needed for that.
+    /// Identifies the caller and acquires a permit. Waits until `deadline` at most for the core or a leader.
     pub(super) async fn admit(
         &self,
         admission: AdmissionRequest<'_>,
         deadline: Instant,
     ) -> Result<AdmittedRequest<'_>, ApiError> {
-        let (facts, core) = (admission.facts, self.node.core());
+        let facts = admission.facts;
+        let core = self.node.core();
         if let Some(core) = &core
             && facts.placement != Placement::ThisNode
             && core.storage().barrier().dr_role().is_secondary()
@@ -111,6 +110,7 @@ impl HttpServer {
         {
             return Ok(admitted);
         }
+
         if !admission.needs_no_token(facts) {
             if let (Some(core), Some(token)) = (core, admission.token)
                 && let Some(cached_token) =
@@ -120,10 +120,12 @@ impl HttpServer {
             }
             return Box::pin(self.admit_after_lookup(admission, deadline)).await;
         }
+
         let limits = &self.settings.limits;
         if facts.placement != Placement::ThisNode {
-            // Kept to the end: not among the places of those who are only looked up.
-            let slot = limits.acquire_unauthenticated(admission.client.ip(), true)?;
+            // Held until the request is done, so it is not from the pool for token lookups.
+            let slot =
+                limits.acquire_unauthenticated(admission.client.ip(), SlotLifetime::UntilDone)?;
             let core = Box::pin(slot.run_until_evicted(self.wait_for_core(deadline))).await;
             return Ok(AdmittedRequest {
                 core: Some(core.map_err(|_| TOO_MANY_UNAUTHENTICATED)??),
@@ -132,9 +134,10 @@ impl HttpServer {
                 has_waited: true,
             });
         }
+
         let permit = if admission.operation.has_body() {
             AdmissionPermit::Unauthenticated(
-                limits.acquire_unauthenticated(admission.client.ip(), true)?,
+                limits.acquire_unauthenticated(admission.client.ip(), SlotLifetime::UntilDone)?,
             )
         } else {
             AdmissionPermit::NodeStatus
@@ -147,7 +150,7 @@ impl HttpServer {
         })
     }
 
-    /// Batch tokens are found for ever, wherever they come from.
+    /// Discards an expired token. A lookup still finds a batch token after it has expired.
     fn filter_unexpired(&self, cached_token: Option<CachedToken>) -> Option<CachedToken> {
         cached_token.filter(|cached_token| !cached_token.entry.is_expired(self.node.now_ms()))
     }
@@ -169,23 +172,25 @@ impl HttpServer {
         })
     }
 
-    /// For a token that this node does not remember. The request counts as unauthenticated until the token is found.
+    /// Admits a request whose token is not in this node's cache. It counts as unauthenticated until the token is found.
     async fn admit_after_lookup(
         &self,
         admission: AdmissionRequest<'_>,
         deadline: Instant,
     ) -> Result<AdmittedRequest<'_>, ApiError> {
         let limits = &self.settings.limits;
-        let slot = limits.acquire_unauthenticated(admission.client.ip(), false)?;
+        let slot = limits.acquire_unauthenticated(admission.client.ip(), SlotLifetime::Brief)?;
         let mut reached_token_lookup = false;
         let lookup = slot.run_until_evicted(async {
             let core = self.wait_for_core(deadline).await?;
-            let (tokens, storage) = (core.tokens(), core.storage());
+            let tokens = core.tokens();
+            let storage = core.storage();
             if storage.barrier().dr_role().is_secondary() {
                 // The node has just been unsealed. The pipeline knows which tokens a secondary accepts.
                 return Ok((core, None));
             }
-            // A login with an auth method, or something public of an engine, that this node has not heard of yet.
+
+            // The path may be a login, or another unauthenticated endpoint, of a mount that is not in this node's table yet.
             let is_login =
                 admission.path.contains(AUTH_PREFIX) && !admission.path.starts_with("auth/token/");
             if is_login || core.mounts().cached().route(admission.path).is_none() {
@@ -206,32 +211,27 @@ impl HttpServer {
                     }
                 }
             }
+
             let Some(token) = admission.token else {
-                // Who logs in to a mistyped namespace must not doubt the password.
-                let namespace = request::namespace(admission.headers)?;
-                let namespace_exists = namespace.is_empty()
-                    || core.mounts().cached().namespaces.contains_key(&namespace);
-                return Err(if namespace_exists {
-                    ApiError::Denied
-                } else {
-                    namespaces::not_found()
-                });
+                return Err(missing_token_error(&core, admission.headers));
             };
             reached_token_lookup = true;
             let token_entry = self.filter_unexpired(tokens.lookup(storage, token).await?);
             if token_entry.is_some() {
                 return Ok((core, token_entry));
             }
-            // A malformed header must not keep an invalid token from quotas and audit.
+
+            // The token is invalid, or this node lags. A malformed consistency header must not keep an invalid token from quotas and audit.
             let consistency = request::read_consistency(admission.headers).unwrap_or_default();
             if consistency.stale && consistency.seen_index.is_none() {
-                // What this node knows is what was asked for.
+                // The client has asked for a decision on this node's current state.
                 return Err(invalid_token());
             }
             if !consistency.stale && !self.from_follower && self.node.falls_behind() {
-                // It may be long until this node knows; the leader does. Until then it is unauthenticated.
+                // Catching up may take long, so the leader decides. Until then the request is unauthenticated.
                 return Ok((core, None));
             }
+
             storage.linearize(deadline).await?;
             let token_entry = tokens.lookup(storage, token).await?;
             if self.from_follower
@@ -247,7 +247,7 @@ impl HttpServer {
                     request::forwarded_request_id(admission.headers, storage.committed())
                 && storage.idempotency_record(&id).await?.is_some()
             {
-                // The token has ended with the request, or since: it has been carried out, and this copy is for its answer.
+                // The request was executed, and its token expired or was revoked then or since. This copy only fetches the stored response.
                 return Ok((core, None));
             }
             match self.filter_unexpired(token_entry) {
@@ -255,55 +255,73 @@ impl HttpServer {
                 token_entry => Ok((core, token_entry)),
             }
         });
+
         let lookup = lookup.await.map_err(|_| TOO_MANY_UNAUTHENTICATED)?;
-        let lookup = match lookup {
-            Err(error)
-                if hsm_outage::take_retryable(&error)
-                    && !failover::is_node_local(
-                        admission.operation,
-                        admission.path,
-                        admission.headers,
-                    ) =>
-            {
-                let core = self.node.core().ok_or(error)?;
-                if reached_token_lookup {
-                    // Only a stored entry is decrypted, so the token was issued by this cluster.
-                    return Ok(AdmittedRequest {
-                        core: Some(core),
-                        cached_token: None,
-                        permit: AdmissionPermit::Authenticated(
-                            limits.pool(self.from_follower).try_acquire()?,
-                        ),
-                        has_waited: true,
-                    });
-                }
-                (core, None)
-            }
-            lookup => lookup?,
-        };
         match lookup {
-            (core, Some(cached_token)) => {
+            Ok((core, Some(cached_token))) => {
                 self.admit_authenticated(core, cached_token, &admission, true)
             }
-            (core, None) => Ok(AdmittedRequest {
-                core: Some(core),
-                cached_token: None,
-                permit: AdmissionPermit::Unauthenticated(
-                    limits.acquire_unauthenticated(admission.client.ip(), true)?,
-                ),
-                has_waited: true,
-            }),
+            Ok((core, None)) => self.admit_unauthenticated(core, &admission),
+            Err(error) => self.admit_if_hsm_failed(error, &admission, reached_token_lookup),
         }
     }
 
-    /// The node's core, waited for while there will be one in a moment.
+    /// Admits a request whose lookup has found no caller, and leaves the decision to the pipeline.
+    fn admit_unauthenticated(
+        &self,
+        core: Arc<Core>,
+        admission: &AdmissionRequest<'_>,
+    ) -> Result<AdmittedRequest<'_>, ApiError> {
+        let limits = &self.settings.limits;
+        let slot =
+            limits.acquire_unauthenticated(admission.client.ip(), SlotLifetime::UntilDone)?;
+        Ok(AdmittedRequest {
+            core: Some(core),
+            cached_token: None,
+            permit: AdmissionPermit::Unauthenticated(slot),
+            has_waited: true,
+        })
+    }
+
+    /// Admits a request whose lookup has failed because of this node's HSM, if another node can execute it. Otherwise returns `error`.
+    fn admit_if_hsm_failed(
+        &self,
+        error: ApiError,
+        admission: &AdmissionRequest<'_>,
+        reached_token_lookup: bool,
+    ) -> Result<AdmittedRequest<'_>, ApiError> {
+        if !hsm_outage::take_retryable(&error)
+            || failover::is_node_local(admission.operation, admission.path, admission.headers)
+        {
+            return Err(error);
+        }
+        let core = self.node.core().ok_or(error)?;
+        if !reached_token_lookup {
+            return self.admit_unauthenticated(core, admission);
+        }
+
+        // Only a stored entry is decrypted, so the token was issued by this cluster.
+        let permit = self
+            .settings
+            .limits
+            .pool(self.from_follower)
+            .try_acquire()?;
+        Ok(AdmittedRequest {
+            core: Some(core),
+            cached_token: None,
+            permit: AdmissionPermit::Authenticated(permit),
+            has_waited: true,
+        })
+    }
+
+    /// Returns the node's core, and waits for it if the node is about to have one.
     pub(super) async fn wait_for_core(&self, deadline: Instant) -> Result<Arc<Core>, ApiError> {
         if let Some(core) = self.node.core() {
             return Ok(core);
         }
         self.node.core_soon(deadline).await.ok_or_else(|| {
             if self.from_follower {
-                // The follower is not sealed: its client is served by whoever leads next.
+                // The follower is not sealed, so the next leader can serve its client.
                 ApiError::NotLeader
             } else if self.node.seal_status().removed_from_cluster {
                 ApiError::Removed
@@ -313,7 +331,7 @@ impl HttpServer {
         })
     }
 
-    /// Discards a bounded part of a body that is not needed, so that its client sees the answer and keeps the connection.
+    /// Discards a bounded part of a body that is not needed, so that its client sees the response and keeps the connection.
     pub(super) async fn drain_body<B: RequestBody>(&self, client: ClientAddr, body: B) {
         if body.is_end_stream() {
             return;
@@ -321,23 +339,35 @@ impl HttpServer {
         if let Ok(slot) = self
             .settings
             .limits
-            .acquire_unauthenticated(client.ip(), false)
+            .acquire_unauthenticated(client.ip(), SlotLifetime::Brief)
         {
             let mut body = BodyStream::new(body);
-            // Who loses its place does not see it.
+            // An evicted client does not see the response.
             let _ = slot.run_until_evicted(drain(&mut body)).await;
         }
     }
 }
 
-/// Whether a body that is not needed must be taken all the same: HTTP/1 would close the connection without notice, while the client
-/// sends this request or its next.
+/// The error for a request without a token to an endpoint that needs one. An unknown namespace is reported as such, so that a user who logs in to a mistyped one does not doubt the password.
+fn missing_token_error(core: &Core, headers: &HeaderMap) -> ApiError {
+    let namespace = match request::namespace(headers) {
+        Ok(namespace) => namespace,
+        Err(error) => return error,
+    };
+    if namespace.is_empty() || core.mounts().cached().namespaces.contains_key(&namespace) {
+        ApiError::Denied
+    } else {
+        namespaces::not_found()
+    }
+}
+
+/// Whether a body that is not needed must still be read: HTTP/1 would close the connection without notice, while the client sends this request or its next.
 pub(super) fn must_drain_body(head: &Parts) -> bool {
     head.version < Version::HTTP_2 && !head.headers.contains_key(header::EXPECT)
 }
 
 impl AdmissionPermit<'_> {
-    /// The whole body, up to `most` bytes if the request has shown a valid token.
+    /// Reads the whole body, within the limits that apply to this kind of permit.
     pub(super) async fn read_body<B: RequestBody>(
         &mut self,
         server: &HttpServer,
@@ -361,12 +391,12 @@ impl AdmissionPermit<'_> {
                     "timed out reading the request body; try again",
                 )))
             }
-            // There is none that means anything.
+            // Status endpoints ignore a body.
             Self::NodeStatus => Ok(Bytes::new()),
         }
     }
 
-    /// The fields of `body`.
+    /// Parses `body`, and reserves the memory that its fields take.
     pub(super) fn parse_fields(
         &mut self,
         server: &HttpServer,
@@ -374,9 +404,9 @@ impl AdmissionPermit<'_> {
         body: &Bytes,
     ) -> Result<Map<String, Value>, ApiError> {
         let has_token = matches!(self, Self::Authenticated(_));
-        let take_memory = |kib| match self {
+        let reserve_memory = |kib| match self {
             Self::Authenticated(permit) => permit.reserve_memory(kib),
-            // Bounded by the number of places.
+            // Bounded by the number of slots.
             Self::Unauthenticated(_) | Self::NodeStatus => Ok(()),
         };
         request::parse_body(
@@ -385,13 +415,12 @@ impl AdmissionPermit<'_> {
             BodyBounds {
                 limits: &server.settings.json,
                 has_token,
-                reserve_memory: take_memory,
+                reserve_memory,
             },
         )
     }
 
-    /// The request is carried out from now on: its place is not taken away any more.
-    /// Unauthenticated requests' places are shared among tenants and the root's mounts: a login can wait long for another system.
+    /// Protects the request's slot from eviction, because its execution begins. The slots of unauthenticated requests are shared fairly among tenants and the root namespace's mounts: a login can wait long for another system.
     pub(super) fn protect_from_eviction(
         &self,
         core: Option<&Core>,
@@ -410,23 +439,24 @@ impl AdmissionPermit<'_> {
     }
 }
 
-/// Reads all of `body`, bounded by `most` bytes and by what `take_memory` has left, which is told of every further KiB.
+/// Reads all of `body`, up to `max_bytes`. `reserve_memory` is called with each additional number of KiB, and may refuse it.
 async fn read_to_limit<B: RequestBody>(
     body: B,
     max_bytes: usize,
-    mut take_memory: impl FnMut(usize) -> Result<(), ApiError>,
+    mut reserve_memory: impl FnMut(usize) -> Result<(), ApiError>,
 ) -> Result<Bytes, ApiError> {
     let mut body = pin!(body);
-    // What is only announced gets little room.
+    // The announced length is not trusted, so little is preallocated.
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let reserved = announced.min(max_bytes).min(MAX_PREALLOCATED_BODY_BYTES);
     let mut reserved_kib = reserved.div_ceil(1024);
-    take_memory(reserved_kib)?;
+    reserve_memory(reserved_kib)?;
     let mut buffer = BytesMut::with_capacity(reserved);
+
     while let Some(frame) = body.frame().await {
         let frame = frame
             .map_err(|_| ApiError::BadRequest("failed to read the request body".to_owned()))?;
-        // Trailers mean nothing here.
+        // Trailers are ignored.
         let Ok(data) = frame.into_data() else {
             continue;
         };
@@ -436,13 +466,13 @@ async fn read_to_limit<B: RequestBody>(
         buffer.extend_from_slice(&data);
         // A client may send its body byte by byte.
         let additional_kib = buffer.len().div_ceil(1024).saturating_sub(reserved_kib);
-        take_memory(additional_kib)?;
+        reserve_memory(additional_kib)?;
         reserved_kib += additional_kib;
     }
     Ok(buffer.freeze())
 }
 
-/// Takes a bounded part of the body of a restore that nobody wants, so that its sender comes to read the answer.
+/// Discards a bounded part of the body of a refused request, such as a restore, so that its client gets to read the response.
 pub async fn drain(body: &mut BodyStream) {
     let drain = async {
         let mut drained_bytes = 0;
@@ -453,7 +483,7 @@ pub async fn drain(body: &mut BodyStream) {
             }
         }
     };
-    // A slow client does not see the answer.
+    // A slow client does not see the response.
     let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain).await;
 }
 

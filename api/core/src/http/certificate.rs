@@ -1,10 +1,9 @@
-//! The certificate that a client proves itself with: shown in the TLS handshake, or handed on by an authorised load balancer.
+//! A client's certificate: presented in the TLS handshake, or forwarded by an authorized load balancer.
 //!
 //! Invariants
-//! - A client that shows a certificate has its key: the handshake has proved it, here or at the load balancer. Nothing else is checked:
-//!   the code that uses a certificate decides whom it trusts.
+//! - A client that presents a certificate has its key: the handshake has proved it, here or at the load balancer. Nothing else is checked: the code that uses a certificate decides which CAs it trusts.
 //! - A load balancer's own certificate is never taken for its client's.
-//! - Another node's word is taken for the certificate of a request that it sends on; a client's never is.
+//! - The certificate header between nodes is trusted only on a request that another node forwards, never from a client.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -13,13 +12,13 @@ use strongroom_kit::{encoding, pem};
 use super::client::{ApiConnection, ForwardedFor, is_in_networks};
 use crate::message::{client::Certificates, error::ApiError};
 
-/// The chain, on a request from another node.
+/// The client's certificate chain, on a request forwarded by another node.
 static CLIENT_CHAIN_HEADER: HeaderName =
     HeaderName::from_static("x-strongroom-client-certificates");
-/// Largest chain that is taken, bytes of its header.
+/// Maximum size of a header that carries a chain.
 const MAX_CHAIN_BYTES: usize = 48 << 10;
 
-/// Whose certificate a request comes with. The header of the nodes is taken from `headers` in any case.
+/// Returns the certificates of the request's client. Always removes [`CLIENT_CHAIN_HEADER`] from `headers`.
 pub(super) fn client_certificates(
     from_follower: bool,
     connection: &ApiConnection,
@@ -42,7 +41,7 @@ pub(super) fn client_certificates(
     }
 }
 
-/// Tells another node.
+/// Adds the client's chain to a request that is forwarded to another node.
 pub(super) fn add_forwarding_header(
     chain: &Certificates,
     headers: &mut HeaderMap,
@@ -67,14 +66,13 @@ fn malformed_error() -> ApiError {
     ApiError::BadRequest("failed to parse the client certificate".to_owned())
 }
 
-/// Load balancers write certificates in several ways: PEM, DER in base64, between colons (RFC 9440), several between commas, and all of it
-/// escaped as in URLs.
+/// Decodes the formats that load balancers use: PEM, DER in base64, between colons (RFC 9440), several separated by commas, and all of these percent-encoded.
 fn decode(value: &HeaderValue) -> Result<Certificates, ApiError> {
     let text = value.to_str().map_err(|_| malformed_error())?;
     if text.len() > MAX_CHAIN_BYTES {
         return Err(malformed_error());
     }
-    // A plus is one: it belongs to base64.
+    // `+` is not decoded as a space: it belongs to base64.
     let text = percent_encoding::percent_decode_str(text);
     let text = text.decode_utf8().map_err(|_| malformed_error())?;
     if text.contains("-----BEGIN") {

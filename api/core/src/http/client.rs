@@ -1,8 +1,8 @@
-//! Who sends a request: the address at the other end of the connection, or the one that an authorised load balancer names.
+//! A client's address: that of the connection's peer, or the one that an authorized load balancer reports.
 //!
 //! Invariants
-//! - `X-Forwarded-For` is believed only on connections from addresses that the configuration lists.
-//! - Another node's word is taken for the address of a request that it sends on; a client's never is.
+//! - `X-Forwarded-For` is trusted only on connections from addresses that the configuration lists.
+//! - The address header between nodes is trusted only on a request that another node forwards, never from a client.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -20,18 +20,18 @@ use crate::message::{
 
 const FORWARDED_FOR: &str = "x-forwarded-for";
 
-/// The connection that a request comes over. Clones are the same connection.
+/// The connection that a request arrives on. Clones refer to the same connection.
 #[derive(Clone)]
 pub struct ApiConnection {
     address: ClientAddr,
     slot: Option<Arc<FairSlot>>,
     certificates: Certificates,
-    /// For the deadlines of its requests, if they come one after the other.
+    /// Timers for the deadlines of its requests, if they arrive one after the other (HTTP/1).
     pub(super) timers: TimerPool,
 }
 
 impl ApiConnection {
-    /// From `address`. `place` is kept as soon as a request shows a valid token.
+    /// A connection from `address`. `slot` is protected from eviction as soon as a request has a valid token.
     #[must_use]
     pub fn new(address: IpAddr, slot: Option<FairSlot>) -> Self {
         Self {
@@ -42,7 +42,7 @@ impl ApiConnection {
         }
     }
 
-    /// With the certificates that the client has shown in the handshake.
+    /// Sets the certificates that the client has presented in the handshake.
     #[must_use]
     pub fn with_certificates(mut self, certificates: Certificates) -> Self {
         self.certificates = certificates;
@@ -57,10 +57,10 @@ impl ApiConnection {
         self.address.ip()
     }
 
-    /// What `work`, which is all that is done for the connection, gives.
+    /// Runs `future`, which serves the whole connection, unless the connection is evicted first.
     ///
     /// # Errors
-    /// [`EvictedError`]: its place was needed for others before it had shown a valid token.
+    /// [`EvictedError`] if its slot was needed for another client before it had presented a valid token.
     pub async fn run_until_evicted<F: Future>(&self, future: F) -> Result<F::Output, EvictedError> {
         match &self.slot {
             Some(slot) => slot.run_until_evicted(future).await,
@@ -68,10 +68,10 @@ impl ApiConnection {
         }
     }
 
-    /// A valid token was shown.
+    /// Protects the connection from eviction, because it has presented a valid token.
     pub(super) fn mark_authenticated(&self) {
         if let Some(slot) = &self.slot {
-            // Taken away this very moment: the client connects again.
+            // Fails if it was evicted at this very moment; the client then reconnects.
             let _ = slot.protect();
         }
     }
@@ -84,23 +84,23 @@ pub fn is_in_networks(networks: &[IpNet], address: IpAddr) -> bool {
     networks.iter().any(|network| network.contains(&address))
 }
 
-/// What a listener makes of `X-Forwarded-For`; the names are those of Vault's settings without their prefix.
+/// A listener's handling of `X-Forwarded-For`. The field names are those of Vault's settings without their prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForwardedFor {
-    /// Load balancers that are believed. None: the header means nothing, and the rest of this neither.
+    /// Trusted load balancers. If empty, the header and the other fields are ignored.
     pub authorized_addrs: Vec<IpNet>,
-    /// Addresses to pass over, counted from the end.
+    /// Number of addresses to skip, counted from the end.
     pub hop_skips: usize,
-    /// Refuse the header from others, instead of taking the connection's address.
+    /// Refuse the header from other peers, instead of using the connection's address.
     pub reject_not_authorized: bool,
     /// Refuse requests without the header.
     pub reject_not_present: bool,
-    /// The header in which load balancers hand the certificates of their clients on.
+    /// The header in which load balancers forward the certificates of their clients.
     pub client_cert_header: Option<HeaderName>,
 }
 
 impl ForwardedFor {
-    /// Who sent a request with `headers` over a connection from `connected`.
+    /// The address of the client that sent a request with `headers` over a connection from `peer`.
     fn client_address(
         &self,
         peer: ClientAddr,
@@ -124,22 +124,24 @@ impl ForwardedFor {
             }
             return Ok(peer);
         }
-        // Several headers are as good as one with commas. The last address is the one that the load balancer saw itself.
+
+        // Several headers are equivalent to one with commas. The last address is the one that the load balancer saw itself.
         let values = headers.get_all(FORWARDED_FOR).iter().rev();
         let mut hops = values.flat_map(|value| value.to_str().unwrap_or("?").rsplit(','));
-        let Some(hops) = hops.nth(self.hop_skips) else {
+        let Some(hop) = hops.nth(self.hop_skips) else {
             return refused(
-                "malformed x-forwarded-for configuration or request: fewer addresses than hops to skip",
+                "malformed x-forwarded-for configuration or request: fewer addresses than hops \
+                 to skip",
             );
         };
-        match parse_address(hops.trim()) {
+        match parse_address(hop.trim()) {
             Some(address) => Ok(address.into()),
             None => refused("malformed x-forwarded-for request: the value is not an IP address"),
         }
     }
 }
 
-/// Some load balancers add the port.
+/// Parses an IP address with or without a port, which some load balancers add.
 fn parse_address(text: &str) -> Option<IpAddr> {
     let bare = text.trim_start_matches('[').trim_end_matches(']');
     let with_port = || {
@@ -150,7 +152,7 @@ fn parse_address(text: &str) -> Option<IpAddr> {
     bare.parse().ok().or_else(with_port)
 }
 
-/// Who sent the request, and what the header of the nodes is worth: it is taken from `headers` in any case.
+/// Returns the address of the request's client. Always removes [`CLIENT_ADDR_HEADER`] from `headers`.
 pub(super) fn client_address(
     from_follower: bool,
     connection: &ApiConnection,

@@ -1,6 +1,6 @@
 //! Cross-origin requests (CORS): `sys/config/cors` lists the allowed origins.
 //!
-//! Source: WHATWG Fetch, §3.2 (CORS protocol); answers as recorded from the real server.
+//! Source: WHATWG Fetch, §3.2 (CORS protocol); responses as recorded from Vault.
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 
@@ -14,31 +14,33 @@ use crate::{
 };
 
 const ALLOWED_METHODS: &str = "DELETE,GET,OPTIONS,PATCH,POST,PUT,LIST";
-/// For so many seconds a browser need not ask again.
+/// How long a browser may cache a preflight response.
 const PREFLIGHT_MAX_AGE_SECS: HeaderValue = HeaderValue::from_static("300");
 
-/// Answers a request that says which page it comes from.
+/// Handles a request that has an `Origin` header.
 pub(super) async fn handle_cors_request<B: RequestBody>(
     service: &Service,
     request: Request<B>,
     connection: &ApiConnection,
 ) -> Response<HttpResponseBody> {
     let web = match service.0.node.core() {
-        // An unauthenticated request; where it cannot be answered, it is as before.
+        // The request is not authenticated yet. If the current table cannot be read, the cached settings apply.
         Some(core) => match core.mounts().current(core.storage()).await {
             Ok(table) => table.web.1.clone(),
             Err(_) => core.mounts().cached().web.1.clone(),
         },
         None => return service.handle_without_cors(request, connection).await,
     };
-    let origin = request.headers().get(header::ORIGIN).cloned();
-    let Some(origin) = origin.filter(|_| web.cors.enabled) else {
-        return service.handle_without_cors(request, connection).await;
+
+    let origin = match request.headers().get(header::ORIGIN) {
+        Some(origin) if web.cors.enabled => origin.clone(),
+        Some(_) | None => return service.handle_without_cors(request, connection).await,
     };
     if !web.cors.allows(&origin) {
         let refusal = ApiError::DeniedBecause("origin not allowed".to_owned());
         return refusal.into_response(false).into_http();
     }
+
     let mut response = if request.method() == Method::OPTIONS {
         web.cors.preflight(request.headers()).into_http()
     } else {
@@ -60,7 +62,7 @@ impl CorsConfig {
         allowed.any(|allowed| allowed == "*" || allowed.as_bytes() == origin.as_bytes())
     }
 
-    /// What a browser asks before it sends the request itself.
+    /// Responds to the preflight request that a browser sends before the request itself.
     fn preflight(&self, request_headers: &HeaderMap) -> HttpResponse {
         let method = request_headers.get(header::ACCESS_CONTROL_REQUEST_METHOD);
         let method = method.and_then(|method| method.to_str().ok());
@@ -72,7 +74,7 @@ impl CorsConfig {
         let methods = HeaderValue::from_static(ALLOWED_METHODS);
         response.set_header(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
         response.set_header(header::ACCESS_CONTROL_MAX_AGE, PREFLIGHT_MAX_AGE_SECS);
-        // They were names of headers when they were written.
+        // The names were validated when they were stored.
         if let Ok(headers) = HeaderValue::from_str(&self.allowed_headers.join(",")) {
             response.set_header(header::ACCESS_CONTROL_ALLOW_HEADERS, headers);
         }

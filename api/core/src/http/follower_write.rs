@@ -1,13 +1,11 @@
-//! Writes that a follower carries out itself, instead of sending the whole request to the leader.
+//! Writes that a follower executes itself, instead of forwarding the whole request to the leader.
 //!
 //! It authenticates, routes, runs the engine and encrypts; only the finished command goes to the leader. That halves what
 //! a forwarded write costs the cluster.
 //!
 //! Invariants
-//! - What the follower looked at may be old; the command carries where it was written, and is applied only if that is still so. So the
-//!   decision is as good as one made on the leader at that moment.
-//! - Whatever is not a plain success is decided again by the leader, on the whole request. The same id is used if the
-//!   command may have been written; another one if it is known not to have been.
+//! - What the follower has read may be stale. The command carries the index at which each value was written, and is applied only if those are unchanged. So the decision is equivalent to one made on the leader at that moment.
+//! - Anything but a plain success is decided again by the leader, on the whole request. The same ID is used if the command may have been written; another one if it is known to have failed its conditions.
 
 use std::sync::Arc;
 
@@ -19,45 +17,45 @@ use crate::{
     sys::LocalNode,
 };
 
-/// What came of an attempt.
+/// The outcome of executing a write on a follower.
 pub(super) enum FollowerWriteOutcome {
-    /// Done.
+    /// The leader has committed the command.
     Committed(HttpResponse),
-    /// Nothing was written under this id: have the leader do it.
+    /// Nothing was written under this ID: forward the request to the leader.
     Forward,
-    /// Nothing was written, and the id is used up: have the leader do it under another one.
+    /// Nothing was written, and the ID is used up: forward the request under a new one.
     ForwardWithNewId,
-    /// It may be applied: have the leader do it under the same id.
+    /// The command may have been applied: forward the request under the same ID.
     OutcomeUnknown,
 }
 
-/// Carries the write out if its endpoint says that any node can.
+/// Executes the write here if its endpoint can run on any node.
 pub(super) async fn try_on_follower(
     node: &Arc<dyn LocalNode>,
     core: &Arc<Core>,
     api: &ApiRequest,
 ) -> FollowerWriteOutcome {
-    // Whoever makes the mistake hears of it from the leader.
+    // The leader reports the error, or returns the help.
     if api.path.ends_with('/') || api.wants_help {
         return FollowerWriteOutcome::Forward;
     }
     match Box::pin(dispatch::execute(node, core, api, DispatchMode::Prepare)).await {
         Ok(finished) if finished.index > 0 => {
             let mut response = finished.response;
-            // This node may not have applied the write yet; whoever waits for the index waits for it.
+            // This node may not have applied the write yet. A read that waits for this index sees it.
             let index = finished.index.max(core.storage().applied());
             if let Some(value) = vault_index_header(core, index) {
                 response.headers.insert("x-vault-index", value);
             }
             FollowerWriteOutcome::Committed(response)
         }
-        // Without a command nothing has checked what was looked at.
+        // Without a command, nothing has verified that the reads were current.
         Ok(_) => FollowerWriteOutcome::Forward,
         Err(ApiError::Overtaken) => FollowerWriteOutcome::ForwardWithNewId,
         Err(ApiError::OutcomeUnknown | ApiError::Internal(_)) => {
             FollowerWriteOutcome::OutcomeUnknown
         }
-        // What is wrong here may be right where the newest state is.
+        // A request that fails here may succeed on the leader's newer state.
         Err(_) => FollowerWriteOutcome::Forward,
     }
 }

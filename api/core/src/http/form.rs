@@ -39,7 +39,7 @@ pub(super) fn parse_fields(text: &str) -> Result<Map<String, Value>, ApiError> {
                 "the request body is neither a JSON object nor a form: field {position} {cause}"
             ))
         };
-        // The line break at the end of a file.
+        // Ignores the line break at the end of a file.
         let name = value.map_or(name.trim_ascii_end(), |_| name);
         if name.is_empty() && value.is_none() {
             continue;
@@ -50,7 +50,8 @@ pub(super) fn parse_fields(text: &str) -> Result<Map<String, Value>, ApiError> {
         ) else {
             return Err(invalid("is not valid UTF-8"));
         };
-        // Text of another kind shows at its beginning.
+
+        // Text that is not a form is recognized by its first field.
         let is_first = position == 1;
         if is_first && value.is_none() && !is_flag(name) {
             return Err(invalid("has no \"=\""));
@@ -61,6 +62,7 @@ pub(super) fn parse_fields(text: &str) -> Result<Map<String, Value>, ApiError> {
                 "has braces, quotes, control characters or surrounding white space in its name",
             ));
         }
+
         match fields.get_mut(&decoded) {
             Some(Value::String(joined)) => {
                 joined.push(',');
@@ -91,7 +93,7 @@ fn percent_decode(text: &str) -> Option<String> {
         .map(Cow::into_owned)
 }
 
-/// What may stand without a value, as in `curl -d force`; not what a script prints for a variable that it failed to set.
+/// Whether `name` may appear without a value, as in `curl -d force`. Excludes what a script prints for a variable that it failed to set.
 fn is_flag(name: &str) -> bool {
     let is_name = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
     let unset = ["null", "nil", "none", "undefined", "nan"];
@@ -100,7 +102,7 @@ fn is_flag(name: &str) -> bool {
         && !unset.iter().any(|word| name.eq_ignore_ascii_case(word))
 }
 
-/// A form encoder escapes all of these characters, so only other kinds of text have them.
+/// Whether `encoded` can be the name of a form field. A form encoder escapes all of the rejected characters, so only other kinds of text have them.
 fn is_field_name(encoded: &str) -> bool {
     let is_forbidden = |c: char| c.is_control() || matches!(c, '"' | '“' | '”');
     encoded.trim() == encoded
@@ -109,7 +111,7 @@ fn is_field_name(encoded: &str) -> bool {
         && !encoded.contains(": ")
 }
 
-/// JSON that a client has encoded as the name of a field.
+/// Whether the name of a field is really a JSON text that the client has form-encoded.
 fn is_json_text(decoded: &str) -> bool {
     let is_prefix = |c: char| c.is_whitespace() || matches!(c, '\'' | '"' | '\u{feff}');
     decoded

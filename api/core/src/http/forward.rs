@@ -20,10 +20,10 @@ use crate::{
 };
 
 impl HttpServer {
-    /// The leader's answer to a read that this node would have to wait for.
+    /// Forwards a read that this node would have to wait for, and returns the leader's response.
     ///
     /// # Errors
-    /// `OutcomeUnknown`: it may have written something there. Others: there is no answer, or this node leads.
+    /// `OutcomeUnknown` if the request may have written something there. Any other error means that there is no usable response, or that this node leads.
     pub(super) async fn read_at_leader(
         &self,
         api: &ApiRequest,
@@ -32,19 +32,19 @@ impl HttpServer {
         if api.no_forwarding || !matches!(self.node.role(), NodeRole::Follower { .. }) {
             return Err(ApiError::NotLeader);
         }
-        // Should it write something there and come back unanswered: it is the same request then.
+        // If it writes something there and the response is lost, a retry must be recognized as the same request.
         let encode_id = RequestId::to_forwarded;
         let response = self
             .forward(api, body, encode_id, leader_wait_deadline(api.deadline))
             .await?;
-        // A leader that cannot answer now is no better than this node.
+        // A leader that cannot respond now is no better than this node.
         if is_retryable_status(response.status) {
             return Err(ApiError::NotLeader);
         }
         Ok(response)
     }
 
-    /// Sends the request to the leader, with its id as `id` writes it. `NotLeader`, `NoLeader`: nothing was written.
+    /// Sends the request to the leader, with its ID formatted by `encode_id`. After `NotLeader` or `NoLeader`, nothing was written.
     pub(super) async fn forward(
         &self,
         api: &ApiRequest,
@@ -72,7 +72,7 @@ impl HttpServer {
     }
 }
 
-/// What a leader's answer means here. `NotLeader`, `NoLeader`: nothing was written.
+/// Converts the outcome of forwarding to a response or an error. After `NotLeader` or `NoLeader`, nothing was written.
 pub(super) fn from_leader_response(
     outcome: Result<Response<Bytes>, ForwardError>,
 ) -> Result<HttpResponse, ApiError> {

@@ -1,4 +1,4 @@
-//! The head of an API request, decoded: all that is known before its body is read.
+//! Decodes the head of an API request: everything that is known before its body is read.
 
 use std::{sync::Arc, time::Instant};
 
@@ -21,7 +21,7 @@ use crate::{
     sys,
 };
 
-/// See the module's description, and [`ApiRequest`] for the fields.
+/// The decoded head of a request. [`ApiRequest`] documents the fields.
 pub(super) struct RequestHead {
     pub(super) operation: Operation,
     pub(super) path: String,
@@ -45,7 +45,8 @@ impl HttpServer {
         deadline: Instant,
         label: Arc<RequestLabel>,
     ) -> Result<RequestHead, ApiError> {
-        let (from_follower, mut headers) = (self.from_follower, parts.headers);
+        let from_follower = self.from_follower;
+        let mut headers = parts.headers;
         let forwarded_for = &self.settings.forwarded_for;
         let client =
             client::client_address(from_follower, connection, forwarded_for, &mut headers)?;
@@ -55,14 +56,16 @@ impl HttpServer {
             forwarded_for,
             &mut headers,
         )?;
-        // Set once, here.
+        // Cannot fail: it is set only here.
         let _ = label.client.set(client.ip());
+
         let mut path = request::parse_path(&parts.uri)?;
         let query = request::parse_query(&parts.uri);
         let operation = request::parse_operation(&parts.method, &headers, &query)?;
         refuse_loaded_snapshot(&query, &headers)?;
+
         let mut namespace = request::namespace(&headers)?;
-        // A node answers for itself, sealed or not, whatever namespace its client works in.
+        // Node-local endpoints, which work while the node is sealed, ignore the client's namespace.
         if !namespace.is_empty()
             && dispatch::endpoint_facts(None, operation, &path).placement == Placement::ThisNode
         {
@@ -71,6 +74,7 @@ impl HttpServer {
         if !namespace.is_empty() {
             path.insert_str(0, &namespace);
         }
+
         let listener_setting = (!from_follower).then_some(self.settings.shares_suffice);
         let shares_suffice = sys::seal::shares::resolve_unauthenticated_access(
             &path,
@@ -78,9 +82,10 @@ impl HttpServer {
             listener_setting,
         );
         if operation == Operation::List && !path.ends_with('/') {
-            // What is listed is a folder: so policies have it, too.
+            // A list always addresses a folder, which is also how policies match it.
             path.push('/');
         }
+
         Ok(RequestHead {
             operation,
             path,
@@ -97,16 +102,18 @@ impl HttpServer {
         })
     }
 
-    /// The request with its query as its fields, under a new ID: its body is not read, or is streamed. Its response is never wrapped, so a
-    /// policy that requires wrapping refuses it.
+    /// Builds a request whose body is not read, or is streamed, with its query as its fields and a new ID. Its response is never wrapped, so a policy that requires wrapping refuses it.
     pub(super) fn request_without_body(
         &self,
         head: RequestHead,
         core: Option<&Core>,
     ) -> ApiRequest {
-        let seen_at = core.map_or(0, |core| core.storage().committed());
+        let commit_index = core.map_or(0, |core| core.storage().committed());
         let fields = request::query_fields(&head.query).into();
-        head.into_request(RequestId::generate(self.node.now_ms(), seen_at), fields)
+        head.into_request(
+            RequestId::generate(self.node.now_ms(), commit_index),
+            fields,
+        )
     }
 }
 
@@ -126,7 +133,7 @@ fn refuse_loaded_snapshot(query: &[(String, String)], headers: &HeaderMap) -> Re
 }
 
 impl RequestHead {
-    /// What this node knows of the endpoint.
+    /// The endpoint's properties, according to this node's mount table.
     pub(super) fn endpoint_facts(&self, core: Option<&Core>) -> EndpointFacts {
         let facts = dispatch::endpoint_facts(core, self.operation, &self.path);
         if self.wants_help && facts.placement == Placement::ThisNode && core.is_some() {
@@ -156,7 +163,7 @@ impl RequestHead {
     }
 
     pub(super) fn into_request(self, request_id: RequestId, fields: RequestFields) -> ApiRequest {
-        // Set once, here.
+        // Cannot fail: it is set only here.
         let _ = self.label.id.set(Uuid::from_bytes(request_id.bytes()));
         let no_forwarding = request::first_header(&self.headers, "x-vault-no-request-forwarding");
         ApiRequest {

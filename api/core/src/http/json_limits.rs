@@ -1,19 +1,18 @@
-//! How much a request body may hold, checked in one pass before it is parsed.
+//! Limits on the structure of a request body, checked in one pass before it is parsed.
 //!
 //! Invariants
 //! - The check allocates nothing that grows with the body, and stops at the first limit that is exceeded.
-//! - An error names the limit and its setting, and has nothing of the body.
+//! - An error names the limit and its setting, and quotes nothing of the body.
 
 use crate::message::error::ApiError;
 
-/// Memory that a parsed value takes at most, bytes. Every number is a string of its own, so that it keeps its digits, and an array has
-/// room for at least four values.
+/// Upper bound on the memory of a parsed value. Every number is a string of its own, so that it keeps its digits, and an array has capacity for at least four values.
 const VALUE_BYTES: usize = 128;
-/// What a string adds to that, besides its text: it may be a key.
+/// Additional memory of a string, besides its text: it may be a key.
 const STRING_BYTES: usize = 128;
-/// What an object adds: it has room for at least eleven entries.
+/// Additional memory of an object: it has capacity for at least eleven entries.
 const OBJECT_BYTES: usize = 768;
-/// Values, and strings, in a request without a valid token.
+/// Maximum number of values, and of strings, in a request without a valid token.
 const MAX_UNAUTHENTICATED_VALUES: usize = 1_000;
 
 /// The limits of a listener, named as its settings. `usize::MAX`: no limit.
@@ -41,13 +40,13 @@ impl Default for JsonLimits {
     }
 }
 
-/// What has been seen of a body.
+/// The counts of the elements scanned so far.
 #[derive(Default)]
 struct JsonCounts {
     tokens: usize,
     strings: usize,
     objects: usize,
-    /// Never fewer than there are: a value follows an opening bracket or a comma.
+    /// An upper bound: every opening bracket and every comma counts as the start of a value.
     values: usize,
 }
 
@@ -60,7 +59,7 @@ struct OpenContainer {
 impl JsonLimits {
     /// The deepest nesting that the parser reads.
     pub const MAX_DEPTH: usize = 127;
-    /// None is below Vault's, except for the depth.
+    /// No default is lower than Vault's, except for the depth.
     pub const DEFAULT: Self = Self {
         max_json_depth: Self::MAX_DEPTH,
         max_json_string_value_length: usize::MAX,
@@ -86,13 +85,15 @@ impl JsonLimits {
         }
     }
 
-    /// Checks a JSON text, which need not be valid. Returns the KiB that it takes besides its text when it is parsed.
+    /// Checks a JSON text, which need not be valid. Returns the KiB that parsing it takes, besides its text.
     pub(super) fn check_json(&self, body: &[u8], has_token: bool) -> Result<usize, ApiError> {
         let mut counts = JsonCounts {
             values: 1,
             ..JsonCounts::default()
         };
-        let (mut containers, mut rest) = (Vec::new(), body);
+        let mut containers = Vec::new();
+        let mut rest = body;
+
         while let [byte, after @ ..] = rest {
             rest = after;
             match byte {
@@ -125,9 +126,9 @@ impl JsonLimits {
                 b'}' | b']' => drop(containers.pop()),
                 b',' => {
                     counts.values += 1;
-                    if let Some(containers) = containers.last_mut() {
-                        containers.items += 1;
-                        self.check_items(containers)?;
+                    if let Some(container) = containers.last_mut() {
+                        container.items += 1;
+                        self.check_items(container)?;
                     }
                     continue;
                 }
@@ -137,6 +138,7 @@ impl JsonLimits {
                     rest = end.and_then(|end| rest.get(end..)).unwrap_or_default();
                 }
             }
+
             counts.tokens += 1;
             check_limit(
                 counts.tokens,
@@ -148,7 +150,7 @@ impl JsonLimits {
         self.check_totals(&counts, body.len(), has_token)
     }
 
-    /// As [`JsonLimits::check_json`], for a form.
+    /// Like [`JsonLimits::check_json`], for a form.
     pub(super) fn check_form(&self, body: &[u8], has_token: bool) -> Result<usize, ApiError> {
         let items = memchr::memchr_iter(b'&', body).count() + 1;
         self.check_items(&OpenContainer {
@@ -190,7 +192,8 @@ impl JsonLimits {
     ) -> Result<usize, ApiError> {
         if !has_token && counts.values.max(counts.strings) > MAX_UNAUTHENTICATED_VALUES {
             return Err(too_complex_error(&format!(
-                "more than {MAX_UNAUTHENTICATED_VALUES} values or strings in a request without a valid token"
+                "more than {MAX_UNAUTHENTICATED_VALUES} values or strings in a request without \
+                 a valid token"
             )));
         }
         check_limit(
@@ -199,6 +202,7 @@ impl JsonLimits {
             "strings",
             "max_request_json_strings",
         )?;
+
         let bytes = counts.values * VALUE_BYTES
             + counts.strings * STRING_BYTES
             + counts.objects * OBJECT_BYTES;
@@ -228,7 +232,7 @@ fn too_complex_error(reason: &str) -> ApiError {
     ))
 }
 
-/// What follows the closing quote of the string that `rest` is inside of.
+/// Returns the bytes after the closing quote of the string that `rest` starts inside.
 pub(super) fn skip_string(mut rest: &[u8]) -> &[u8] {
     loop {
         match memchr::memchr2(b'"', b'\\', rest).and_then(|offset| rest.get(offset..)) {

@@ -1,11 +1,10 @@
 //! Limits on requests in flight, and on the bytes of their bodies.
 //!
-//! Requests that have shown a valid token, requests that other nodes send, and unauthenticated requests have places of their own, so that
-//! none of them can keep the others out.
+//! Requests with a valid token, requests that other nodes forward, and unauthenticated requests have separate pools, so that none of them can starve the others.
 //!
 //! Invariants
-//! - Nothing waits here: what is too much is refused at once, with 503 and `Retry-After`, so that no queue grows.
-//! - Counting a request that has shown a valid token costs two atomic operations.
+//! - Nothing waits here: a request over a limit is refused at once, with 503 and `Retry-After`, so that no queue grows.
+//! - Counting a request that has a valid token costs two atomic operations.
 
 use std::{
     net::IpAddr,
@@ -27,14 +26,14 @@ use crate::{
     ports::Timer,
 };
 
-/// Requests in flight, of each kind: as many as one listener takes connections.
+/// Maximum number of requests in flight in each pool: as many as one listener accepts connections.
 const MAX_REQUESTS: usize = 8192;
-/// Bodies in memory, bytes, of clients and as much again of other nodes. A body costs a few times its size while it is decoded.
+/// Memory for the bodies of clients' requests; forwarded requests get as much again. A body costs a few times its size while it is decoded.
 const MAX_BODY_MEMORY_BYTES: usize = 256 << 20;
-/// Of so many places for unauthenticated requests, one is for a request with a body: it takes memory, and few are needed at a time.
+/// Ratio of [`SlotLifetime::Brief`] slots to [`SlotLifetime::UntilDone`] slots. A request in the latter may hold a body in memory, and few are needed at a time.
 const REQUESTS_PER_BODY: usize = 32;
 
-/// Shared by every listener of a node. Clones share it.
+/// The request pools that all listeners of a node share. Clones share them too.
 #[derive(Clone)]
 pub struct RequestLimits(Arc<RequestPools>);
 
@@ -45,7 +44,16 @@ struct RequestPools {
     unauthenticated_bodies: FairSlotPool,
 }
 
-/// Requests whose senders are known, and their bodies.
+/// How long a request without a valid token needs its slot, which selects the pool.
+#[derive(Clone, Copy)]
+pub(super) enum SlotLifetime {
+    /// For work that holds no body and can be evicted at any time, such as a token lookup or a rejection.
+    Brief,
+    /// Until the request is done, including its body.
+    UntilDone,
+}
+
+/// Limits the number of authenticated requests, and the memory of their bodies.
 pub(super) struct RequestPool {
     in_flight: AtomicUsize,
     max_requests: usize,
@@ -66,8 +74,7 @@ impl Default for RequestLimits {
 }
 
 impl RequestLimits {
-    /// Room for `max_requests` and for `memory` bytes of bodies, for clients that have shown a valid token; the same for other
-    /// nodes; and for `max_requests` unauthenticated requests, few of which may have a body.
+    /// Allows `max_requests` and `memory` bytes of bodies for clients with a valid token; the same for other nodes; and `max_requests` unauthenticated requests, few of which may have a body.
     #[must_use]
     pub fn new(max_requests: usize, memory: usize) -> Self {
         let pool = || RequestPool {
@@ -84,8 +91,7 @@ impl RequestLimits {
         }))
     }
 
-    /// As many requests as are usual, where listeners take bodies of up to `largest_body` bytes: two of that size find
-    /// room in any case.
+    /// The default limits for listeners that accept bodies of up to `largest_body` bytes, raised if necessary so that two of that size fit.
     #[must_use]
     pub fn for_bodies(largest_body: usize) -> Self {
         Self::new(
@@ -94,7 +100,7 @@ impl RequestLimits {
         )
     }
 
-    /// For requests that have shown a valid token: those of clients, or those that another node sends.
+    /// The pool for requests with a valid token: those of clients, or those that another node forwards.
     pub(super) fn pool(&self, from_node: bool) -> &RequestPool {
         if from_node {
             &self.0.nodes
@@ -103,27 +109,26 @@ impl RequestLimits {
         }
     }
 
-    /// A place for a request that has not shown a valid token: until it is done, or only while its token is looked up.
+    /// Acquires a slot for a request that has not presented a valid token.
     pub(super) fn acquire_unauthenticated(
         &self,
         address: IpAddr,
-        until_done: bool,
+        lifetime: SlotLifetime,
     ) -> Result<FairSlot, ApiError> {
-        let slots = if until_done {
-            &self.0.unauthenticated_bodies
-        } else {
-            &self.0.unauthenticated
+        let slots = match lifetime {
+            SlotLifetime::UntilDone => &self.0.unauthenticated_bodies,
+            SlotLifetime::Brief => &self.0.unauthenticated,
         };
         slots.acquire(address).ok_or(TOO_MANY_UNAUTHENTICATED)
     }
 }
 
-/// The answer to who has lost its place, or finds none.
+/// The error for an unauthenticated request that is evicted, or finds no slot.
 pub(super) const TOO_MANY_UNAUTHENTICATED: ApiError =
     ApiError::Overloaded("too many requests without a valid token are in flight; try again");
 
 impl RequestPool {
-    /// A place for one more request until it is dropped.
+    /// Counts one more request until the permit is dropped.
     pub(super) fn try_acquire(&self) -> Result<RequestPermit<'_>, ApiError> {
         let in_flight = self.in_flight.fetch_add(1, Ordering::Relaxed);
         if in_flight < self.max_requests {
@@ -141,16 +146,16 @@ impl RequestPool {
     }
 }
 
-/// A request's place, and the memory that its body takes; see [`RequestPool::enter`].
+/// Holds a request's share of a pool, and the memory of its body; see [`RequestPool::try_acquire`].
 pub(super) struct RequestPermit<'p> {
     pool: &'p RequestPool,
     memory: Option<SemaphorePermit<'p>>,
 }
 
 impl RequestPermit<'_> {
-    /// Counts `kib` more.
+    /// Reserves `kib` more KiB until the permit is dropped.
     pub(super) fn reserve_memory(&mut self, kib: usize) -> Result<(), ApiError> {
-        // Permits must not cost more than what they stand for.
+        // Skips the semaphore when there is nothing to reserve.
         if kib == 0 {
             return Ok(());
         }
@@ -184,9 +189,9 @@ static HANDLE_LOGIN: Timer = Timer::new(
 );
 const STATUS_CODE_METRIC: &str = "vault.core.response_status_code";
 
-/// What is counted of requests. The set of series is fixed: no label comes from a client.
+/// Metrics of requests. The set of series is fixed: no label comes from a client.
 pub(super) struct RequestMetrics {
-    /// By first digit of the status, from 1.
+    /// Responses by status class, from 1xx to 5xx.
     from_clients: [Counter; 5],
     from_nodes: [Counter; 5],
     /// Responses to clients by status code; each is registered at its first use.
@@ -224,6 +229,7 @@ impl RequestMetrics {
         );
         HANDLE_REQUEST.register();
         HANDLE_LOGIN.register();
+
         let classes = |from: &'static str| {
             ["1xx", "2xx", "3xx", "4xx", "5xx"].map(
                 |class| counter!("strongroom.http_requests_total", "from" => from, "class" => class),
@@ -244,7 +250,7 @@ impl RequestMetrics {
         }
     }
 
-    /// Counts one answer.
+    /// Records the status and the duration of one response.
     pub(super) fn record_response(
         &self,
         from_node: bool,
@@ -257,11 +263,16 @@ impl RequestMetrics {
             Some(false) => HANDLE_REQUEST.record(elapsed, 1),
             None => {}
         }
+
         let code = status.as_u16();
-        if let Some(code_counter) = self.codes.get(usize::from(code)).filter(|_| !from_node) {
-            let register = || counter!(STATUS_CODE_METRIC, "code" => code.to_string(), "type" => format!("{}xx", code / 100));
+        if !from_node && let Some(code_counter) = self.codes.get(usize::from(code)) {
+            let register = || {
+                let class = format!("{}xx", code / 100);
+                counter!(STATUS_CODE_METRIC, "code" => code.to_string(), "type" => class)
+            };
             code_counter.get_or_init(register).increment(1);
         }
+
         let (classes, duration) = if from_node {
             (&self.from_nodes, &self.node_duration)
         } else {

@@ -1,39 +1,43 @@
 //! Admission of `sys/metrics`, which has to work while the cluster does not.
 //!
-//! Invariant: it never waits long for a leader. A token that this node does not know to be revoked is enough then, and only for this.
+//! Invariant: it never waits long for a leader. Without one, a token that this node does not know to be revoked is accepted, but only for this endpoint.
 
 use std::time::{Duration, Instant};
 
 use http::header;
 use strongroom_kit::Operation;
 
-use super::{HttpServer, head::RequestHead, limits::TOO_MANY_UNAUTHENTICATED};
+use super::{
+    HttpServer,
+    head::RequestHead,
+    limits::{SlotLifetime, TOO_MANY_UNAUTHENTICATED},
+};
 use crate::{
     dispatch::{self, DispatchMode},
     message::{error::ApiError, response::HttpResponse},
     sys::{self, diagnostics::metrics},
 };
 
-/// How long a leader is waited for before the node's own state decides about a token.
+/// How long to wait for a leader before the token is checked against this node's own state.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Who may read the metrics on a listener.
+/// Which clients may read the metrics on a listener.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MetricsAccess {
-    /// Who has a token that may.
+    /// Clients whose token's policies allow it.
     #[default]
     Token,
-    /// Everybody: `unauthenticated_metrics_access`.
+    /// All clients, without authentication: `unauthenticated_metrics_access`.
     Everybody,
-    /// Nobody: `disallow_metrics`.
+    /// No client; the endpoint is disabled: `disallow_metrics`.
     Nobody,
 }
 
 impl HttpServer {
-    /// Takes no place among the requests with a token, so that a node that has none left can still say so.
+    /// Serves `sys/metrics` outside the pool of authenticated requests, so that a node whose pool is full can still report that.
     pub(super) async fn serve_metrics(&self, head: RequestHead) -> Result<HttpResponse, ApiError> {
         let limits = &self.settings.limits;
-        let slot = limits.acquire_unauthenticated(head.client.ip(), false)?;
+        let slot = limits.acquire_unauthenticated(head.client.ip(), SlotLifetime::Brief)?;
         let response = slot
             .run_until_evicted(self.serve_admitted_metrics(head))
             .await;
@@ -44,6 +48,7 @@ impl HttpServer {
         let core = self.node.core();
         let facts = dispatch::endpoint_facts(None, head.operation, &head.path);
         let api = self.request_without_body(head, core.as_deref());
+
         match self.settings.metrics {
             MetricsAccess::Nobody => Err(sys::unsupported_path_error()),
             MetricsAccess::Everybody if api.operation == Operation::Read => {

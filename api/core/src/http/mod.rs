@@ -1,11 +1,11 @@
 //! HTTP around the [pipeline](crate::dispatch): decode the head → admit → read the body → choose the node → execute, forward or retry.
 //!
 //! Invariants
-//! - Reads are answered here after a linearizable barrier, unless the client asks for a stale one; what may write is carried out by the leader only.
-//! - A request that a follower sent is never sent on again.
+//! - Reads are served here after a linearizable barrier, unless the client requests a stale one; only the leader commits writes.
+//! - A request that a follower has forwarded is never forwarded again.
 //! - A request that [needs an HSM](crate::dispatch::failover) which this node has lost goes to the leader, or waits for the next one.
-//! - Nothing of a body is read before the token is known, but for the few endpoints that need none ([`admit`]).
-//! - No answer comes from the state of a leader that has been deposed, whether it knows that or not.
+//! - No body is read before the token is looked up, except for the few endpoints that need none ([`admit`]).
+//! - No response comes from the state of a leader that has been deposed, whether it knows that or not.
 //! - Every request ends by its deadline; a panic in a handler is a 500, never the end of the process.
 //! - Neither path nor content of a request is logged: names of secrets are secrets.
 
@@ -95,15 +95,15 @@ impl<B> RequestBody for B where
 struct HttpServer {
     node: Arc<dyn LocalNode>,
     settings: HttpSettings,
-    /// Requests come from a follower: they end here.
+    /// Requests come from a follower, and are never forwarded again.
     from_follower: bool,
     /// For HTTP/2, where every request is a task of its own.
     timers: TimerPool,
-    /// What stands beside the API.
+    /// The routes outside `/v1`.
     console_router: axum::Router,
 }
 
-/// Answers requests, of whatever version of HTTP. Clones share it.
+/// Serves the API over any version of HTTP. Clones share its state.
 #[derive(Clone)]
 pub struct Service(Arc<HttpServer>);
 
@@ -121,9 +121,8 @@ impl Service {
     }
 
     fn new(node: Arc<dyn LocalNode>, settings: HttpSettings, from_follower: bool) -> Self {
-        let pages = pages::router(settings.has_console);
         Self(Arc::new(HttpServer {
-            console_router: pages,
+            console_router: pages::router(settings.has_console),
             node,
             settings,
             from_follower,
@@ -131,13 +130,13 @@ impl Service {
         }))
     }
 
-    /// Answers every request that comes over `connection`, whatever happens while it is carried out.
+    /// Handles a request that has arrived on `connection`. Errors, timeouts and panics all become responses.
     pub async fn handle<B: RequestBody>(
         &self,
         request: Request<B>,
         connection: &ApiConnection,
     ) -> Response<HttpResponseBody> {
-        // Pages look for themselves at whose forms they take.
+        // The console checks the origin of its forms itself.
         let is_console = pages::is_console_path(request.uri().path());
         if self.0.from_follower || is_console || !request.headers().contains_key(header::ORIGIN) {
             return self.handle_without_cors(request, connection).await;
@@ -145,7 +144,7 @@ impl Service {
         Box::pin(cross_origin::handle_cors_request(self, request, connection)).await
     }
 
-    /// The same, whatever page a browser sends it for.
+    /// Like [`Service::handle`], but ignores the `Origin` header.
     async fn handle_without_cors<B: RequestBody>(
         &self,
         request: Request<B>,
@@ -154,10 +153,11 @@ impl Service {
         let server = &*self.0;
         let may_write = !matches!(request.method().as_str(), "GET" | "HEAD" | "LIST");
         let started_at = Instant::now();
+
         let is_streamed = snapshot::may_be_streamed(request.uri().path())
             && request::namespace(request.headers()).is_ok_and(|path| path.is_empty());
         let (max_duration, timers) = if is_streamed {
-            // Much later than the others: not to be kept among them.
+            // This deadline is much later than the others, so it must not share their timer pool.
             (snapshot::MAX_TRANSFER_DURATION, &TimerPool::default())
         } else if request.version() < Version::HTTP_2 {
             (server.settings.max_request_duration, &connection.timers)
@@ -165,6 +165,7 @@ impl Service {
             (server.settings.max_request_duration, &server.timers)
         };
         let deadline = started_at + max_duration;
+
         let label = Arc::new(RequestLabel {
             method: request.method().clone(),
             uri: request.uri().clone(),
@@ -177,7 +178,8 @@ impl Service {
             has_used_token: false.into(),
         });
         let presents_wrapping_token = sys::access::wrapping::presents_wrapping_token(&request);
-        // Large: polled where it is made, not moved from one adapter into the next.
+
+        // This future is large, so it is pinned where it is created, not moved from one adapter into the next.
         let future = pin!(self.route_request(request, connection, deadline, Arc::clone(&label)));
         let mut future = pin!(hsm_outage::scope(future));
         let mut in_flight_guard = None;
@@ -192,16 +194,18 @@ impl Service {
                 Err(panic) => Poll::Ready(Err(panic)),
             }
         });
+
         let outcome = match timers.timeout_at(deadline, caught).await {
             Ok(Ok(Err(error))) if presents_wrapping_token && error::is_unauthenticated(&error) => {
                 Err(sys::access::wrapping::invalid_wrapping_token())
             }
             Ok(Ok(outcome)) => outcome,
-            // The panic's own text went to standard error.
+            // The panic message went to standard error.
             Ok(Err(_panic)) => Err(ApiError::Internal("a handler panicked".to_owned())),
             Err(Elapsed) if may_write => Err(ApiError::OutcomeUnknown),
             Err(Elapsed) => Err(ApiError::Unavailable("the request timed out".to_owned())),
         };
+
         let mut response = outcome.unwrap_or_else(|error| {
             label
                 .span()
@@ -231,6 +235,7 @@ impl Service {
         {
             return Box::pin(pages::serve_page(self, request, connection)).await;
         }
+
         let (head, body) = request.into_parts();
         let must_drain = admit::must_drain_body(&head) && !body.is_end_stream();
         let mut unread_body = Some(body);
@@ -251,10 +256,11 @@ impl Service {
                 Err(error) => Err(error),
             },
         };
+
         if must_drain && let Some(body) = unread_body {
             let client = label.client.get().copied().unwrap_or(connection.ip());
             let draining = self.0.drain_body(client.into(), body);
-            // The answer matters more than the connection.
+            // The response matters more than keeping the connection.
             let _ = Box::pin(tokio::time::timeout_at(
                 deadline_with_margin(deadline).into(),
                 draining,

@@ -17,10 +17,8 @@ impl HttpServer {
         head: RequestHead,
         connection: &ApiConnection,
     ) -> Result<HttpResponse, ApiError> {
-        let (facts, deadline) = (
-            head.endpoint_facts(None),
-            leader_wait_deadline(head.deadline),
-        );
+        let facts = head.endpoint_facts(None);
+        let deadline = leader_wait_deadline(head.deadline);
         let admitted = match self
             .admit(head.admission_request(facts, connection), deadline)
             .await
@@ -34,6 +32,7 @@ impl HttpServer {
                 "sys/monitor cannot be forwarded; send the request to an upgraded node",
             ));
         }
+
         let core = admitted.core.ok_or(ApiError::Sealed)?;
         let mut api = self.request_without_body(head, Some(&core));
         api.cached_token = admitted.cached_token;

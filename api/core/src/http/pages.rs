@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - [`ConsoleApiClient::send`] is the same pipeline that clients come through, with the user's token, address and connection.
-//! - What a form sends is bounded as an unauthenticated request's body is: whether there is a valid session is not known before.
+//! - A form's body has the limits of an unauthenticated request, because the session is not checked before it is read.
 
 use axum::{Router, body::Body};
 use bytes::Bytes;
@@ -14,7 +14,8 @@ use zeroize::Zeroizing;
 
 pub use super::request::NAMESPACE;
 use super::{
-    ApiConnection, RequestBody, Service, admit::AdmissionPermit, client, request::REQUEST_ID,
+    ApiConnection, RequestBody, Service, admit::AdmissionPermit, client, limits::SlotLifetime,
+    request::REQUEST_ID,
 };
 pub use crate::message::headers::CONSISTENCY;
 use crate::{
@@ -22,8 +23,7 @@ use crate::{
     ports::BodyStream,
 };
 
-/// Headers of the browser's request that say something of the user to audit devices and load balancers' rules; and the id by which
-/// a form that a load balancer sends twice is applied once. The pipeline binds that id to path and body, so a page's requests can share it.
+/// Headers of the browser's request that describe the user to audit devices and load balancers' rules; and the request ID by which a form that a load balancer sends twice is applied once. The pipeline binds that ID to path and body, so a page's requests can share it.
 const PASSTHROUGH_HEADERS: [HeaderName; 3] = [
     HeaderName::from_static(REQUEST_ID),
     HeaderName::from_static("x-forwarded-for"),
@@ -32,7 +32,7 @@ const PASSTHROUGH_HEADERS: [HeaderName; 3] = [
 
 /// The console, which `strongroom-api` registers with `inventory::submit!`.
 pub struct ConsoleHooks {
-    /// Its routes.
+    /// The console's routes.
     pub router: fn() -> Router,
     /// The routes of a node without `ui = true`.
     pub disabled_router: fn() -> Router,
@@ -46,7 +46,7 @@ fn console() -> Option<&'static ConsoleHooks> {
     inventory::iter::<ConsoleHooks>().next()
 }
 
-/// Everything that is not the API.
+/// The router for everything outside the API.
 pub(super) fn router(is_enabled: bool) -> Router {
     match console() {
         Some(console) if is_enabled => (console.router)(),
@@ -55,12 +55,12 @@ pub(super) fn router(is_enabled: bool) -> Router {
     }
 }
 
-/// Whether `path` is one of them.
+/// Whether `path` belongs to the console.
 pub(super) fn is_console_path(path: &str) -> bool {
     path == "/" || path == "/ui" || path.starts_with("/ui/")
 }
 
-/// Answers with a page, which has the headers that `sys/config/ui/headers` says.
+/// Serves a console page, with the headers configured in `sys/config/ui/headers`.
 pub(super) async fn serve_page<B: RequestBody>(
     service: &Service,
     request: Request<B>,
@@ -75,22 +75,25 @@ pub(super) async fn serve_page<B: RequestBody>(
         let slot = server
             .settings
             .limits
-            .acquire_unauthenticated(client.ip(), true)?;
+            .acquire_unauthenticated(client.ip(), SlotLifetime::UntilDone)?;
         AdmissionPermit::Unauthenticated(slot)
             .read_body(server, body)
             .await?
     } else {
         Bytes::new()
     };
+
     if let Some(console) = console() {
-        let browser = ConsoleApiClient::new(service, connection, &head.headers);
-        (console.attach)(browser, &mut head.extensions);
+        let api_client = ConsoleApiClient::new(service, connection, &head.headers);
+        (console.attach)(api_client, &mut head.extensions);
     }
     let request = Request::from_parts(head, Body::from(body));
     let response = match server.console_router.clone().call(request).await {
         Ok(response) => response,
         Err(never) => match never {},
     };
+
+    // The page's headers replace the defaults, and the operator's replace the page's.
     let (head, body) = response.into_parts();
     let mut page = HttpResponse::empty(head.status);
     page.headers.remove(header::CONTENT_TYPE);
@@ -100,7 +103,7 @@ pub(super) async fn serve_page<B: RequestBody>(
     page.headers.extend(head.headers);
     let mounts = server.node.core().map(|core| core.mounts().cached());
     for (name, values) in mounts.iter().flat_map(|table| &table.web.1.headers) {
-        // They were headers when they were written.
+        // The names were validated when they were stored.
         let Ok(name) = HeaderName::from_bytes(name.as_bytes()) else {
             continue;
         };
@@ -113,7 +116,7 @@ pub(super) async fn serve_page<B: RequestBody>(
     Ok(page)
 }
 
-/// The API as the user of one browser reaches it.
+/// An in-process API client that acts for the user of one browser.
 pub struct ConsoleApiClient {
     service: Service,
     connection: ApiConnection,

@@ -15,19 +15,19 @@ use crate::{
     state::core::Core,
 };
 
-/// How far a node can get within `HOLD`, log entries; waiting for more is in vain.
+/// More log entries than a node can apply within [`MAX_LEADER_WAIT`](super::timeouts::MAX_LEADER_WAIT). Waiting for a larger lag is pointless.
 pub(super) const MAX_AWAITED_INDEX_LAG: u64 = 5_000_000;
 
-/// How a read may be answered.
+/// How recent the state is that a read is served from.
 pub(super) enum ReadFreshness {
-    /// With everything that was acknowledged before it came.
+    /// It includes every write that was acknowledged before the read arrived.
     Linearizable,
-    /// With what this node has, up to this log index at least.
+    /// It is this node's state, which includes at least this log index.
     Stale { applied: u64 },
 }
 
 impl ReadFreshness {
-    /// Says in the answer that it may be old.
+    /// Marks the response of a stale read as such.
     pub(super) fn add_headers(&self, mut response: HttpResponse) -> HttpResponse {
         if let Self::Stale { applied } = self {
             response.set_header(CONSISTENCY.clone(), HeaderValue::from_static("stale"));
@@ -37,32 +37,36 @@ impl ReadFreshness {
     }
 }
 
-/// Waits until this node's state is as the client wants it.
+/// Waits until this node's state has the consistency that the client requests.
 pub(super) async fn wait_for_consistency(
     core: &Core,
     consistency: &ReadConsistency,
     deadline: Instant,
 ) -> Result<ReadFreshness, ApiError> {
     let storage = core.storage();
-    let seen_index = consistency.seen_index.as_ref();
-    // What was seen in another cluster says nothing here.
-    let seen_index = seen_index
+    // An index from another cluster is meaningless here.
+    let seen_index = consistency
+        .seen_index
+        .as_ref()
         .filter(|(cluster, _)| *cluster == core.cluster().id)
         .map_or(0, |(_, index)| *index);
     let applied = storage.applied();
-    // Whatever says so, it was not this cluster.
+
+    // An index so far ahead cannot have come from this cluster.
     if seen_index > applied.saturating_add(MAX_AWAITED_INDEX_LAG)
         && consistency.stale
         && consistency.when_behind == LagBehavior::Wait
     {
         return Err(ApiError::BehindIndex);
     }
+
     if !consistency.stale
         || (applied < seen_index && consistency.when_behind == LagBehavior::Linearize)
     {
         storage.linearize(deadline).await?;
         return Ok(ReadFreshness::Linearizable);
     }
+
     if applied < seen_index {
         let reached = consistency.when_behind == LagBehavior::Wait
             && storage.wait_applied(seen_index, deadline).await;
@@ -75,22 +79,33 @@ pub(super) async fn wait_for_consistency(
     })
 }
 
-/// Log index `applied` as Vault's clients carry it around.
+/// The last `X-Vault-Index` header that a thread has built. It stays the same until something is written.
+struct CachedIndexHeader {
+    cluster: String,
+    index: u64,
+    value: HeaderValue,
+}
+
+/// The `X-Vault-Index` header for log index `applied`, in the format that Vault's clients send back.
 pub(super) fn vault_index_header(core: &Core, applied: u64) -> Option<HeaderValue> {
     thread_local! {
-        /// The last one, with its cluster and index: it stays the same until something is written.
-        static CACHED_HEADER: RefCell<Option<(String, u64, HeaderValue)>> = const { RefCell::new(None) };
+        static CACHED_HEADER: RefCell<Option<CachedIndexHeader>> = const { RefCell::new(None) };
     }
     let cluster = &core.cluster().id;
     CACHED_HEADER.with_borrow_mut(|last| {
-        if let Some((cached_cluster, index, value)) = last
-            && (&*cached_cluster, *index) == (cluster, applied)
+        if let Some(cached) = last
+            && cached.cluster == *cluster
+            && cached.index == applied
         {
-            return Some(value.clone());
+            return Some(cached.value.clone());
         }
         let json = format!(r#"{{"cluster":"{cluster}","value":"{applied}"}}"#);
         let value = HeaderValue::try_from(BASE64.encode(json)).ok()?;
-        *last = Some((cluster.clone(), applied, value.clone()));
+        *last = Some(CachedIndexHeader {
+            cluster: cluster.clone(),
+            index: applied,
+            value: value.clone(),
+        });
         Some(value)
     })
 }

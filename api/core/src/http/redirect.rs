@@ -1,4 +1,4 @@
-//! Redirects, and the clean form of a path.
+//! Redirects, and the normalization of paths.
 
 use http::{HeaderValue, StatusCode, header};
 
@@ -17,7 +17,7 @@ pub(super) fn redirect(target: &str, query: Option<&str>) -> HttpResponse {
     response
 }
 
-/// The path without `//`, `/./` and `/../` written out, `None` if it has none; encoded ones are refused later.
+/// Resolves literal `//`, `/./` and `/../` in a path; `None` if it has none. Percent-encoded ones are refused later.
 pub(super) fn clean_path(path: &str) -> Option<String> {
     let inner = path.strip_prefix('/')?;
     let body = inner.strip_suffix('/').unwrap_or(inner);

@@ -1,4 +1,4 @@
-//! Decoding: from an HTTP request to what the API works on, with every limit applied.
+//! Decodes the parts of an HTTP request, with every limit applied.
 //!
 //! Invariants
 //! - Nothing a client sends is indexed or unwrapped; what does not decode is a 400 that says why.
@@ -25,25 +25,25 @@ use crate::{
     state::namespaces,
 };
 
-/// What is not worth counting, KiB: nearly every request takes less.
+/// Parsed bodies up to this size, which nearly all are, are not counted against the memory limit.
 const MAX_UNCOUNTED_KIB: usize = 16;
 /// `serde_json` takes an object whose first field has this name for a number. A secret with such a field would be changed, or could not
 /// be parsed again once it is stored.
 const RESERVED_NAME: &str = "$serde_json::private::Number";
 /// Longest path, bytes.
 const MAX_PATH_BYTES: usize = 8 << 10;
-/// Names the request through forwarding and retries; a client may set it for its own retries.
+/// Identifies the request through forwarding and retries; a client may set it for its own retries.
 pub(crate) const REQUEST_ID: &str = "x-strongroom-request-id";
-/// Names the namespace that the path begins in.
+/// The header with the namespace that the path is relative to.
 pub const NAMESPACE: &str = "x-vault-namespace";
 
-/// Whether the query asks what the endpoint does.
+/// Whether the query requests the endpoint's help: `?help=1`.
 pub(crate) fn wants_help(query: &[(String, String)]) -> bool {
     let help = query.iter().find(|(name, _)| name == "help");
     help.is_some_and(|(_, value)| parse_bool(value) == Some(true))
 }
 
-/// What a query says to the endpoint; a parameter that comes more than once is a list.
+/// Converts a query to request fields. A repeated parameter becomes a list.
 pub(crate) fn query_fields(query: &[(String, String)]) -> Map<String, Value> {
     let mut fields = Map::new();
     for (name, value) in query {
@@ -62,7 +62,7 @@ pub(crate) fn query_fields(query: &[(String, String)]) -> Map<String, Value> {
     fields
 }
 
-/// Seconds for which the answer shall be wrapped.
+/// The response-wrapping TTL in seconds, from `X-Vault-Wrap-TTL`.
 pub(crate) fn wrap_ttl(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
     let Some(value) = first_header(headers, "x-vault-wrap-ttl") else {
         return Ok(None);
@@ -80,14 +80,14 @@ pub(crate) fn wrap_ttl(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
     }
 }
 
-/// What a method means for a path.
+/// Maps an HTTP method to an operation.
 pub(crate) fn parse_operation(
     method: &Method,
     headers: &HeaderMap,
     query: &[(String, String)],
 ) -> Result<Operation, ApiError> {
     match method.as_str() {
-        // Whether it is answered, the endpoint says.
+        // The endpoint determines whether `HEAD` is supported.
         "HEAD" => Ok(Operation::Read),
         "GET" if has_list_parameter(query)? => Ok(Operation::List),
         "GET" => Ok(Operation::Read),
@@ -122,7 +122,7 @@ fn media_type(headers: &HeaderMap) -> Option<&str> {
     Some(value.split(';').next().unwrap_or_default().trim()).filter(|text| !text.is_empty())
 }
 
-/// The decoded path after `/v1/`, checked.
+/// Decodes and validates the path after `/v1/`.
 pub(crate) fn parse_path(uri: &Uri) -> Result<String, ApiError> {
     let encoded = uri.path().strip_prefix("/v1/").ok_or(ApiError::NotFound)?;
     if !has_valid_escapes(encoded) {
@@ -131,6 +131,7 @@ pub(crate) fn parse_path(uri: &Uri) -> Result<String, ApiError> {
     let decoded = percent_encoding::percent_decode_str(encoded)
         .decode_utf8()
         .map_err(|_| ApiError::BadRequest("the path is not valid UTF-8".to_owned()))?;
+
     if decoded.chars().any(is_unprintable) {
         return Err(ApiError::BadPath);
     }
@@ -151,7 +152,7 @@ pub(crate) fn parse_path(uri: &Uri) -> Result<String, ApiError> {
     Ok(decoded.into_owned())
 }
 
-/// What stands between the slashes. For short texts much quicker than `str::split`.
+/// Splits a path at its slashes. For short texts this is much faster than `str::split`.
 pub(super) fn segments(path: &str) -> impl Iterator<Item = &[u8]> {
     path.as_bytes().split(|byte| *byte == b'/')
 }
@@ -171,17 +172,17 @@ fn has_valid_escapes(encoded: &str) -> bool {
     true
 }
 
-/// The query's parameters, decoded; what does not decode is left out, as Vault does.
+/// The query's parameters, decoded. One that does not decode is omitted, as in Vault.
 pub(crate) fn parse_query(uri: &Uri) -> Vec<(String, String)> {
     uri.query().map(form::parse_query).unwrap_or_default()
 }
 
-/// How much a body may hold.
+/// The limits that apply to a body.
 pub(crate) struct BodyBounds<'l, F> {
     pub(crate) limits: &'l JsonLimits,
     /// Whether the request has a valid token.
     pub(crate) has_token: bool,
-    /// Told how many KiB the parsed body may take besides its text, before it is parsed.
+    /// Called before parsing, with the KiB that the parsed body may take besides its text.
     pub(crate) reserve_memory: F,
 }
 
@@ -255,12 +256,12 @@ fn reserved_name_error() -> ApiError {
     ApiError::BadRequest(format!("the field name {RESERVED_NAME:?} is reserved"))
 }
 
-/// The answer to a body that does not decode.
+/// The error for a body that does not decode.
 pub(crate) fn bad_json(reason: &str) -> ApiError {
     ApiError::BadRequest(format!("failed to decode JSON input: {reason}"))
 }
 
-/// What is wrong and where; never the content that is wrong.
+/// Describes the kind and the position of the error, never the content.
 fn describe_json_error(error: &serde_json::Error) -> String {
     let mut text = match error.classify() {
         Category::Eof => "unexpected end".to_owned(),
@@ -272,13 +273,13 @@ fn describe_json_error(error: &serde_json::Error) -> String {
     text
 }
 
-/// The header by which clients of other protocols say who they are.
+/// The `Authorization` header, with which clients of other protocols authenticate.
 pub(crate) fn authorization(headers: &HeaderMap) -> Option<Zeroizing<String>> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     Some(Zeroizing::new(value.to_owned()))
 }
 
-/// Codes by a method's id or name: `X-Vault-MFA: my_totp:123456`, once or several times.
+/// MFA passcodes by the ID or name of their method: `X-Vault-MFA: my_totp:123456`, once or several times.
 pub(crate) fn mfa_credentials(headers: &HeaderMap) -> MfaPasscodes {
     let mut credentials = MfaPasscodes::new();
     for (_, value) in headers
@@ -294,7 +295,7 @@ pub(crate) fn mfa_credentials(headers: &HeaderMap) -> MfaPasscodes {
     credentials
 }
 
-/// The path that `X-Vault-Namespace` names, with a trailing slash; empty for the root. What no namespace can be called is refused here.
+/// The path in `X-Vault-Namespace`, with a trailing slash; empty for the root. An invalid namespace name is refused here.
 pub(crate) fn namespace(headers: &HeaderMap) -> Result<String, ApiError> {
     let Some(value) = first_header(headers, NAMESPACE) else {
         return Ok(String::new());
@@ -310,36 +311,37 @@ pub(crate) fn namespace(headers: &HeaderMap) -> Result<String, ApiError> {
     }
 }
 
-/// How up to date the state must be that a read is answered from.
+/// The consistency that a client requests for a read.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ReadConsistency {
-    /// This node's state as it is, without asking a leader: `X-Strongroom-Consistency: stale`.
+    /// Read this node's current state, without contacting the leader: `X-Strongroom-Consistency: stale`.
     pub(crate) stale: bool,
-    /// The index a client has seen, and the cluster it saw it in: `X-Vault-Index`.
+    /// The cluster ID and the log index that the client has seen: `X-Vault-Index`.
     pub(crate) seen_index: Option<(String, u64)>,
-    /// What to do about a state that is behind it: `X-Vault-Inconsistent`.
+    /// What to do if this node is behind that index: `X-Vault-Inconsistent`.
     pub(crate) when_behind: LagBehavior,
 }
 
-/// What a read does whose node is behind the index that the client has seen. Only a stale read can be.
+/// What a read does if its node is behind the index that the client has seen. This can only happen to a stale read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum LagBehavior {
-    /// Waits for it; `await-state`.
+    /// Waits for the index: `await-state`.
     #[default]
     Wait,
-    /// 412; `fail`.
+    /// Fails with 412: `fail`.
     Fail,
-    /// Is no stale read then; `forward-active-node`.
+    /// Becomes a linearizable read: `forward-active-node`.
     Linearize,
 }
 
-/// See [`ReadConsistency`]; none of these headers is the usual case, and costs next to nothing.
+/// Parses the consistency headers. Usually there are none, which costs next to nothing.
 pub(crate) fn read_consistency(headers: &HeaderMap) -> Result<ReadConsistency, ApiError> {
     let header_text = |name: &str| match first_header(headers, name) {
         None => "",
         Some(value) => value.to_str().unwrap_or("?").trim(),
     };
     let decode_error = |name: &str| ApiError::BadRequest(format!("failed to decode \"{name}\""));
+
     let index = match header_text("x-vault-index") {
         "" => None,
         index => Some(parse_vault_index(index).ok_or_else(|| decode_error("X-Vault-Index"))?),
@@ -355,6 +357,7 @@ pub(crate) fn read_consistency(headers: &HeaderMap) -> Result<ReadConsistency, A
         "stale" => true,
         _ => return Err(decode_error("X-Strongroom-Consistency")),
     };
+
     Ok(ReadConsistency {
         stale,
         seen_index: index,
@@ -362,7 +365,7 @@ pub(crate) fn read_consistency(headers: &HeaderMap) -> Result<ReadConsistency, A
     })
 }
 
-/// Cluster and index as [`super`] gives them out.
+/// Parses the cluster ID and log index of an `X-Vault-Index` header.
 fn parse_vault_index(text: &str) -> Option<(String, u64)> {
     let json = BASE64.decode(text).ok()?;
     let fields = serde_json::from_slice::<Map<String, Value>>(&json).ok()?;
@@ -375,13 +378,13 @@ fn parse_vault_index(text: &str) -> Option<(String, u64)> {
     Some((cluster, index))
 }
 
-/// The id that a follower has given the request.
+/// The ID that a follower has given the request.
 pub(crate) fn forwarded_request_id(headers: &HeaderMap, committed_index: u64) -> Option<RequestId> {
     let value = first_header(headers, REQUEST_ID)?.to_str().ok()?;
     RequestId::parse_forwarded(value, committed_index)
 }
 
-/// The id in the headers, if there is one.
+/// The request ID that the client has chosen, if any.
 pub(crate) fn client_request_id(headers: &HeaderMap) -> Result<Option<uuid::Uuid>, ApiError> {
     match first_header(headers, REQUEST_ID) {
         None => Ok(None),

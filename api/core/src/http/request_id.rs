@@ -24,26 +24,30 @@ impl HttpServer {
         body: &Bytes,
         facts: EndpointFacts,
     ) -> Result<(RequestId, bool), ApiError> {
-        let seen_at = core.map_or(0, |core| core.storage().committed());
+        let commit_index = core.map_or(0, |core| core.storage().committed());
         if self.from_follower
-            && let Some(id) = request::forwarded_request_id(&head.headers, seen_at)
+            && let Some(id) = request::forwarded_request_id(&head.headers, commit_index)
         {
             return Ok((id, head.headers.contains_key(&CLIENT_CHOSEN_ID)));
         }
-        let client_id = request::client_request_id(&head.headers)?;
-        let Some(client_id) = client_id.filter(|_| head.operation.is_write()) else {
-            return Ok((RequestId::generate(self.node.now_ms(), seen_at), false));
+
+        let client_id = match request::client_request_id(&head.headers)? {
+            Some(client_id) if head.operation.is_write() => client_id,
+            Some(_) | None => {
+                return Ok((RequestId::generate(self.node.now_ms(), commit_index), false));
+            }
         };
         let Some(core) = core else {
-            return Ok((RequestId::new(client_id, seen_at), true));
+            return Ok((RequestId::new(client_id, commit_index), true));
         };
+
         let digest = core
             .storage()
             .barrier()
             .hmac("request", &id_binding_input(client_id, head, body, facts));
         let mut id = [0; 16];
         id.iter_mut().zip(digest).for_each(|(to, from)| *to = from);
-        Ok((RequestId::new(Uuid::from_bytes(id), seen_at), true))
+        Ok((RequestId::new(Uuid::from_bytes(id), commit_index), true))
     }
 }
 
@@ -69,6 +73,7 @@ fn id_binding_input(
         head.token.as_ref().map_or(&[], |token| token.as_bytes()),
         body,
     ];
+
     let address;
     if facts.reads_credentials {
         address = head.client.ip().to_string();
@@ -82,6 +87,7 @@ fn id_binding_input(
             }
         }
     }
+
     let len = parts.iter().map(|part| part.len() + 8).sum();
     let mut input = Zeroizing::new(Vec::with_capacity(len));
     for part in parts {

@@ -1,4 +1,4 @@
-//! Admission on a node that takes its cluster for a DR secondary. The pipeline decides again: see [`secondary`].
+//! Admission on a node whose state says that its cluster is a DR secondary. The pipeline decides again: see [`secondary`].
 //!
 //! Invariant: before a request is refused, the node asks the leader whether the cluster has been promoted.
 
@@ -10,7 +10,7 @@ use std::{
 use super::{
     HttpServer,
     admit::{AdmissionPermit, AdmissionRequest, AdmittedRequest},
-    limits::TOO_MANY_UNAUTHENTICATED,
+    limits::{SlotLifetime, TOO_MANY_UNAUTHENTICATED},
 };
 use crate::{
     dispatch::secondary::{self, SecondaryAccess},
@@ -19,10 +19,10 @@ use crate::{
     state::core::Core,
 };
 
-/// How long the leader is waited for before this node's own state decides.
+/// How long to wait for the leader before this node's own state decides.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the newest state says about a request.
+/// The classification of a request according to the newest state.
 enum SecondaryAdmission {
     Promoted,
     Operator,
@@ -30,7 +30,7 @@ enum SecondaryAdmission {
 }
 
 impl HttpServer {
-    /// `None`: the request is admitted as on any other cluster.
+    /// Returns `None` if the request is to be admitted as on any other cluster.
     pub(super) async fn admit_to_secondary(
         &self,
         core: &Arc<Core>,
@@ -52,6 +52,7 @@ impl HttpServer {
                 };
             }
         };
+
         // Refused clients must not crowd out the operator who promotes the cluster.
         let is_operation_token =
             token.is_some_and(|token| secondary::is_operation_token(&*self.node, token));
@@ -61,6 +62,7 @@ impl HttpServer {
             self.classify_on_secondary(core, admission, token, deadline)
                 .await?
         };
+
         let limits = &self.settings.limits;
         let permit = match verdict {
             SecondaryAdmission::Promoted => return Ok(None),
@@ -70,7 +72,7 @@ impl HttpServer {
             }
             // Its token may be in the body.
             SecondaryAdmission::Unauthenticated => AdmissionPermit::Unauthenticated(
-                limits.acquire_unauthenticated(admission.client.ip(), true)?,
+                limits.acquire_unauthenticated(admission.client.ip(), SlotLifetime::UntilDone)?,
             ),
         };
         Ok(Some(AdmittedRequest {
@@ -86,16 +88,18 @@ impl HttpServer {
         core: &Core,
         admission: &AdmissionRequest<'_>,
         token: Option<&str>,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<SecondaryAdmission, ApiError> {
-        let (storage, client) = (core.storage(), admission.client.ip());
+        let storage = core.storage();
+        let client = admission.client.ip();
         let slot = self
             .settings
             .limits
-            .acquire_unauthenticated(client, false)?;
+            .acquire_unauthenticated(client, SlotLifetime::Brief)?;
+
         let verdict = slot.run_until_evicted(async {
             if self.node.role() != NodeRole::NoLeader {
-                let deadline = until.min(Instant::now() + LEADER_TIMEOUT);
+                let deadline = deadline.min(Instant::now() + LEADER_TIMEOUT);
                 drop(storage.linearize(deadline).await);
             }
             storage.barrier().catch_up().await?;

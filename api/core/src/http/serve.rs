@@ -1,18 +1,19 @@
-//! One API request: admit it, read its body, and choose the node that executes it.
+//! Serves one API request: admits it, reads its body, and chooses the node that executes it.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use strongroom_kit::{Placement, cpu_pool::run_in_place_limited};
+use serde_json::{Map, Value};
+use strongroom_kit::{Operation, Placement, cpu_pool::run_in_place_limited};
 
 use super::{
     ApiConnection, HttpServer, RequestBody,
     admit::AdmittedRequest,
     head::RequestHead,
-    limits::TOO_MANY_UNAUTHENTICATED,
+    limits::{SlotLifetime, TOO_MANY_UNAUTHENTICATED},
     read::{vault_index_header, wait_for_consistency},
-    request,
+    request::{self, ReadConsistency},
     timeouts::leader_wait_deadline,
 };
 use crate::{
@@ -30,15 +31,22 @@ use crate::{
     },
 };
 
-/// Bytes of a body whose parsing would hold up other requests.
+/// Size of a body above which parsing would hold up other requests.
 const LARGE_BODY_BYTES: usize = 32 << 10;
 
-fn is_replication_status(path: &str) -> bool {
-    path.starts_with("sys/replication/") && path.trim_end_matches('/').ends_with("/status")
+/// What remains to be done for a request after [`HttpServer::try_serve_as_read`].
+enum ReadOutcome {
+    /// This node or the leader has served it.
+    Served(HttpResponse),
+    /// It must go through [`HttpServer::execute_write`].
+    NeedsWrite {
+        /// An attempt to serve it as a read may have written something.
+        maybe_applied: bool,
+    },
 }
 
 impl HttpServer {
-    /// Leaves `body` where it is unless it is needed.
+    /// Serves a request whose body is not streamed. `body` is taken only if it is needed, so that the caller can drain it otherwise.
     pub(super) async fn serve<B: RequestBody>(
         &self,
         head: RequestHead,
@@ -50,6 +58,8 @@ impl HttpServer {
         if is_head && !facts.supports_head {
             return Err(ApiError::MethodNotAllowed);
         }
+
+        // 1. Endpoints that have their own admission, or that this listener hides.
         if head.path == metrics::PATH && !self.from_follower && !head.wants_help {
             return Box::pin(self.serve_metrics(head)).await;
         }
@@ -59,47 +69,102 @@ impl HttpServer {
         if head.path == monitor::PATH && !head.wants_help {
             return Box::pin(self.serve_monitor(head, connection)).await;
         }
-        let admitted = self.admit(
+
+        // 2. Admit the request, before any of its body is read.
+        let admission = self.admit(
             head.admission_request(facts, connection),
             leader_wait_deadline(head.deadline),
         );
-        let AdmittedRequest {
-            core,
-            cached_token,
-            mut permit,
-            has_waited,
-        } = match admitted.await {
+        let mut admitted = match admission.await {
             Ok(admitted) => admitted,
             Err(error) => return Box::pin(self.reject(head, facts, error)).await,
         };
-        // Vault's clients send the nonce of a rekey in the body of the DELETE that cancels it.
-        let has_body = head.operation.has_body()
-            || (head.operation == strongroom_kit::Operation::Delete
-                && head.query.is_empty()
-                && sys::seal::shares::is_share_endpoint(&head.path));
+
+        // 3. Read and decode the body. The permit is held until the response is ready.
+        let (body, fields) = self
+            .read_body_and_fields(&head, body, &mut admitted, &mut facts)
+            .await?;
+        let core = admitted.core;
+        admitted
+            .permit
+            .protect_from_eviction(core.as_deref(), &head.path)?;
+        let mut api = self.build_request(core.as_deref(), head, &body, fields, facts)?;
+        api.cached_token = admitted.cached_token;
+
+        // 4. Endpoints about this node work while it is sealed, and bypass the pipeline.
+        if facts.placement == Placement::ThisNode {
+            return Box::pin(dispatch::serve_node_local(&self.node, &api)).await;
+        }
+        let core = &core.ok_or(ApiError::Sealed)?;
+
+        // 5. Quotas apply on the node that has received the request from the client.
+        if !self.from_follower {
+            dispatch::enforce_rate_limit(&self.node, core, &api, facts).await?;
+        }
+
+        // 6. Execute it as a read if possible, and otherwise as a write.
+        let outcome = self.try_serve_as_read(core, &mut api, &body, facts).await?;
+        let mut response = match outcome {
+            ReadOutcome::Served(response) => response,
+            ReadOutcome::NeedsWrite { maybe_applied } => {
+                // Boxed, or the future of every read would have its size.
+                Box::pin(self.execute_write(core, api, body, facts, maybe_applied)).await?
+            }
+        };
+
+        if let Some(value) = vault_index_header(core, core.storage().applied()) {
+            response.headers.entry(&VAULT_INDEX).or_insert(value);
+        }
+        if is_head && response.status == StatusCode::NO_CONTENT {
+            // The response to a `HEAD` request has no content in any case.
+            response.status = StatusCode::OK;
+        }
+        Ok(response)
+    }
+
+    /// Reads the body if the operation has one, and returns it with the request's fields. Refreshes `facts` if admission has waited.
+    async fn read_body_and_fields<B: RequestBody>(
+        &self,
+        head: &RequestHead,
+        body: &mut Option<B>,
+        admitted: &mut AdmittedRequest<'_>,
+        facts: &mut EndpointFacts,
+    ) -> Result<(Bytes, Map<String, Value>), ApiError> {
+        let has_body = expects_body(head);
         let body = match body.take_if(|_| has_body) {
-            Some(body) => permit.read_body(self, body).await?,
+            Some(body) => admitted.permit.read_body(self, body).await?,
             None => Bytes::new(),
         };
-        if has_waited {
-            // Of a client that goes away nothing is heard while its body has not been read. Now its connection is looked at once more:
-            // what it has given up must not be carried out later.
+
+        if admitted.has_waited {
+            // A disconnect goes unnoticed while the body is unread. Yielding lets the connection be polled once more, so that a request that its client has abandoned is not executed later.
             tokio::task::yield_now().await;
-            // The node may have learnt of the mount meanwhile.
-            facts = head.endpoint_facts(core.as_deref());
+            // The node may have learned of the mount meanwhile.
+            *facts = head.endpoint_facts(admitted.core.as_deref());
         }
+
         let fields = if facts.takes_raw_body {
-            serde_json::Map::new()
+            Map::new()
         } else if has_body {
-            let parse = || permit.parse_fields(self, &head.headers, &body);
+            let parse = || admitted.permit.parse_fields(self, &head.headers, &body);
             run_in_place_limited(body.len() > LARGE_BODY_BYTES, parse).await?
         } else {
             request::query_fields(&head.query)
         };
-        permit.protect_from_eviction(core.as_deref(), &head.path)?;
-        let (id, has_client_request_id) = self.request_id(core.as_deref(), &head, &body, facts)?;
+        Ok((body, fields))
+    }
+
+    /// Builds the request for the pipeline, with its ID and its wrapping TTL.
+    fn build_request(
+        &self,
+        core: Option<&Core>,
+        head: RequestHead,
+        body: &Bytes,
+        fields: Map<String, Value>,
+        facts: EndpointFacts,
+    ) -> Result<ApiRequest, ApiError> {
+        let (id, has_client_request_id) = self.request_id(core, &head, body, facts)?;
         let mut api = head.into_request(id, fields.into());
-        api.cached_token = cached_token;
         api.has_client_request_id = has_client_request_id;
         api.is_retry = has_client_request_id
             && self.from_follower
@@ -107,91 +172,79 @@ impl HttpServer {
                 .headers
                 .get(&CLIENT_CHOSEN_ID)
                 .is_some_and(|attempt| attempt == "retry");
+
         // Wrapped help would give any token a wrapping token whose creation path is any path.
-        api.wrap_ttl = request::wrap_ttl(&api.headers)?.filter(|_| !api.wants_help);
+        let wrap_ttl = request::wrap_ttl(&api.headers)?;
+        api.wrap_ttl = if api.wants_help { None } else { wrap_ttl };
         if facts.takes_raw_body {
             api.body = body.clone();
         }
-        if facts.placement == Placement::ThisNode {
-            return Box::pin(dispatch::serve_node_local(&self.node, &api)).await;
+        Ok(api)
+    }
+
+    /// Serves the request if it is a read: on the leader if this node lags, and otherwise here, once the state is recent enough.
+    async fn try_serve_as_read(
+        &self,
+        core: &Arc<Core>,
+        api: &mut ApiRequest,
+        body: &Bytes,
+        facts: EndpointFacts,
+    ) -> Result<ReadOutcome, ApiError> {
+        let consistency = effective_consistency(api, facts)?;
+        let mut maybe_applied = false;
+        if !self.can_serve_as_read(core, api, facts, &consistency) {
+            if consistency.stale {
+                return Err(ApiError::bad_request(
+                    "stale consistency applies only to reads: omit X-Strongroom-Consistency \
+                     from writes",
+                ));
+            }
+            return Ok(ReadOutcome::NeedsWrite { maybe_applied });
         }
-        let core = &core.ok_or(ApiError::Sealed)?;
-        if !self.from_follower {
-            dispatch::enforce_rate_limit(&self.node, core, &api, facts).await?;
+
+        // If the leader does not serve it, this node does after all.
+        if self.should_read_at_leader(api, &consistency) {
+            match Box::pin(self.read_at_leader(api, body)).await {
+                Ok(response) => return Ok(ReadOutcome::Served(response)),
+                Err(error) => maybe_applied = matches!(error, ApiError::OutcomeUnknown),
+            }
         }
-        let deadline = api.deadline;
-        let mut consistency = request::read_consistency(&api.headers)?;
-        if api.cached_token.is_none() {
-            // Unauthenticated clients do not wait for what they say they have seen.
-            consistency.seen_index = None;
+
+        let freshness =
+            wait_for_consistency(core, &consistency, leader_wait_deadline(api.deadline)).await?;
+        match self.execute(core, api, DispatchMode::Execute).await {
+            Ok(response) => Ok(ReadOutcome::Served(freshness.add_headers(response))),
+            Err(error) if must_retry_as_write(&error, api, facts) => {
+                Ok(convert_to_write(api, &error, maybe_applied))
+            }
+            Err(error) => Err(error),
         }
-        if sys::seal::shares::is_share_endpoint(&api.path)
-            || !(api.operation.is_write() || facts.read_only)
-        {
-            // Only the leader knows, or can.
-            consistency.stale = false;
-        }
-        // What the leader should answer is answered here for who takes what this node knows: there may be no leader.
-        let is_local_read = facts.read_only && facts.placement == Placement::AnyNode;
-        // The token has ended with an earlier copy of the request: this one is for its answer.
-        let is_replay_only = self.from_follower && api.cached_token.is_none() && api.token.is_some()
-            // A secondary admits every request without a caller.
+    }
+
+    /// Whether this node can execute the request as a read.
+    fn can_serve_as_read(
+        &self,
+        core: &Core,
+        api: &ApiRequest,
+        facts: EndpointFacts,
+        consistency: &ReadConsistency,
+    ) -> bool {
+        // The token was used up or revoked by an earlier copy of the request, so this copy only fetches the stored response, as a write does. A DR secondary is exempt, because it admits every request without a caller.
+        let is_replay_only = self.from_follower
+            && api.cached_token.is_none()
+            && api.token.is_some()
             && !core.storage().barrier().dr_role().is_secondary();
-        let serves_locally =
-            !is_replay_only && (is_local_read || (consistency.stale && !api.operation.is_write()));
-        let leader_response = if serves_locally
-            && !consistency.stale
+        // A read that belongs on the leader is served here if the client accepts stale data: there may be no leader.
+        let is_stale_read = consistency.stale && !api.operation.is_write();
+        !is_replay_only && (is_read_for_any_node(facts) || is_stale_read)
+    }
+
+    /// Whether a linearizable read is better forwarded, because this node would have to catch up first.
+    fn should_read_at_leader(&self, api: &ApiRequest, consistency: &ReadConsistency) -> bool {
+        !consistency.stale
             && !self.from_follower
             && self.node.falls_behind()
             && !failover::is_node_local(api.operation, &api.path, &api.headers)
-        {
-            Box::pin(self.read_at_leader(&api, &body)).await
-        } else {
-            // Was not asked.
-            Err(ApiError::NotLeader)
-        };
-        let mut response = if let Ok(response) = leader_response {
-            response
-        } else if serves_locally {
-            let mut maybe_applied = matches!(leader_response, Err(ApiError::OutcomeUnknown));
-            let freshness =
-                wait_for_consistency(core, &consistency, leader_wait_deadline(deadline)).await?;
-            match self.execute(core, &api, DispatchMode::Execute).await {
-                // What looks like a read writes something (uses of a token, a wrapped answer), and could not: on its way as a write it
-                // goes on. So does a read that needs this node's lost HSM.
-                Err(
-                    error @ (ApiError::NotLeader
-                    | ApiError::NoLeader
-                    | ApiError::Overtaken
-                    | ApiError::OutcomeUnknown),
-                ) if is_local_read || api.wrap_ttl.is_some() || hsm_outage::was_rerouted() => {
-                    maybe_applied |=
-                        matches!(error, ApiError::OutcomeUnknown) || api.request_id.take_changed();
-                    if matches!(error, ApiError::Overtaken) {
-                        api.request_id = api.request_id.derive_retry();
-                    }
-                    // A write is never stale.
-                    api.headers.remove(&CONSISTENCY);
-                    Box::pin(self.execute_write(core, api, body, facts, maybe_applied)).await?
-                }
-                outcome => freshness.add_headers(outcome?),
-            }
-        } else if consistency.stale {
-            return Err(ApiError::BadRequest(
-                "stale consistency applies only to reads: omit X-Strongroom-Consistency from writes".to_owned(),
-            ));
-        } else {
-            // Boxed, or every read would carry its size around.
-            Box::pin(self.execute_write(core, api, body, facts, false)).await?
-        };
-        if let Some(value) = vault_index_header(core, core.storage().applied()) {
-            response.headers.entry(&VAULT_INDEX).or_insert(value);
-        }
-        if is_head && response.status == StatusCode::NO_CONTENT {
-            // Of a HEAD nobody expects content.
-            response.status = StatusCode::OK;
-        }
-        Ok(response)
     }
 
     /// Ends a request that was not admitted. One without a valid token counts against rate limit quotas and is audited.
@@ -204,11 +257,13 @@ impl HttpServer {
     ) -> Result<HttpResponse, ApiError> {
         let has_no_token = is_unauthenticated(&error) || error == namespaces::not_found();
         let is_audited = has_no_token || error == secondary::disabled_error();
-        let Some(core) = self.node.core().filter(|_| is_audited) else {
-            return Err(error);
+        let core = match self.node.core() {
+            Some(core) if is_audited => core,
+            Some(_) | None => return Err(error),
         };
+
         let limits = &self.settings.limits;
-        let slot = limits.acquire_unauthenticated(head.client.ip(), false)?;
+        let slot = limits.acquire_unauthenticated(head.client.ip(), SlotLifetime::Brief)?;
         let api = self.request_without_body(head, Some(&core));
         let rejected = slot.run_until_evicted(async {
             if has_no_token && !self.from_follower {
@@ -234,4 +289,65 @@ impl HttpServer {
             Err(error) => Err(failover::reroute_on_hsm_error(&*self.node, api, error).await),
         }
     }
+}
+
+fn is_replication_status(path: &str) -> bool {
+    path.starts_with("sys/replication/") && path.trim_end_matches('/').ends_with("/status")
+}
+
+/// Whether the request's fields are in its body instead of its query.
+fn expects_body(head: &RequestHead) -> bool {
+    // Vault's clients send the nonce of a rekey in the body of the DELETE that cancels it.
+    head.operation.has_body()
+        || (head.operation == Operation::Delete
+            && head.query.is_empty()
+            && sys::seal::shares::is_share_endpoint(&head.path))
+}
+
+/// The consistency that the client requests, without the options that it or the endpoint may not use.
+fn effective_consistency(
+    api: &ApiRequest,
+    facts: EndpointFacts,
+) -> Result<ReadConsistency, ApiError> {
+    let mut consistency = request::read_consistency(&api.headers)?;
+    if api.cached_token.is_none() {
+        // An unauthenticated client cannot make the node wait for an index.
+        consistency.seen_index = None;
+    }
+    if sys::seal::shares::is_share_endpoint(&api.path)
+        || !(api.operation.is_write() || facts.read_only)
+    {
+        // Only the leader has the state of a share operation, or can execute a read that writes.
+        consistency.stale = false;
+    }
+    Ok(consistency)
+}
+
+fn is_read_for_any_node(facts: EndpointFacts) -> bool {
+    facts.read_only && facts.placement == Placement::AnyNode
+}
+
+/// Whether a read has failed because it writes something (a use of its token, a wrapped response) that could not be committed here, or because it needs this node's lost HSM.
+fn must_retry_as_write(error: &ApiError, api: &ApiRequest, facts: EndpointFacts) -> bool {
+    let is_commit_error = matches!(
+        error,
+        ApiError::NotLeader | ApiError::NoLeader | ApiError::Overtaken | ApiError::OutcomeUnknown
+    );
+    is_commit_error
+        && (is_read_for_any_node(facts) || api.wrap_ttl.is_some() || hsm_outage::was_rerouted())
+}
+
+/// Prepares a read that has failed with `error` for its retry as a write.
+fn convert_to_write(
+    api: &mut ApiRequest,
+    error: &ApiError,
+    mut maybe_applied: bool,
+) -> ReadOutcome {
+    maybe_applied |= matches!(error, ApiError::OutcomeUnknown) || api.request_id.take_changed();
+    if matches!(error, ApiError::Overtaken) {
+        api.request_id = api.request_id.derive_retry();
+    }
+    // A write is never stale.
+    api.headers.remove(&CONSISTENCY);
+    ReadOutcome::NeedsWrite { maybe_applied }
 }

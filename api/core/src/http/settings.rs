@@ -5,26 +5,26 @@ use std::time::Duration;
 use super::{ForwardedFor, JsonLimits, MetricsAccess, RequestLimits};
 use crate::sys::seal::shares::UnauthenticatedShareAccess;
 
-/// Limits of one listener.
+/// The settings and limits of one listener.
 #[derive(Clone, Debug)]
 pub struct HttpSettings {
     /// Largest request body, bytes.
     pub max_request_size: usize,
-    /// What a request body may hold.
+    /// Limits on the structure of a request body.
     pub json: JsonLimits,
     /// Longest time a request may take.
     pub max_request_duration: Duration,
-    /// Who may read `sys/metrics`.
+    /// Which clients may read `sys/metrics`.
     pub metrics: MetricsAccess,
     /// Whether the replication status is withheld: `disable_replication_status_endpoints`.
     pub hides_replication_status: bool,
-    /// What recovery shares can do here without a token.
+    /// The operations that recovery shares authorize on this listener without a token.
     pub shares_suffice: UnauthenticatedShareAccess,
-    /// Whose word is taken for a client's address.
+    /// The load balancers that are trusted to report a client's address.
     pub forwarded_for: ForwardedFor,
     /// Whether browsers get the console: `ui`.
     pub has_console: bool,
-    /// Shared by all listeners of a node.
+    /// Limits on requests in flight, shared by all listeners of a node.
     pub limits: RequestLimits,
 }
 

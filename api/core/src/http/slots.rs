@@ -1,13 +1,11 @@
 //! A bounded number of slots for unauthenticated clients, shared fairly between their addresses.
 //!
-//! When all are taken, the address that holds the most gives up its oldest. So no address keeps others out, and there is no
-//! number for each address that would be too small where a load balancer makes thousands of clients look like one: a new request or
-//! connection finds a place, and a quick one, as those of honest clients are, is done before it is taken away.
+//! When all are taken, the oldest slot of the address that holds the most is evicted. So no address can lock others out, and there is no per-address limit, which would be too small where a load balancer makes thousands of clients look like one. A new request or connection gets a slot, and a quick one, as those of honest clients are, is done before it is evicted.
 //!
 //! Invariants
-//! - No more than `most` places are held at any time; nothing waits here.
-//! - A place that is [kept](FairSlot::protect) is not taken away any more.
-//! - Addresses of IPv6 count by their first 64 bits: a single customer has all of the rest.
+//! - No more than `capacity` slots are held at any time; nothing waits here.
+//! - A slot that is [protected](FairSlot::protect) is never evicted.
+//! - IPv6 addresses are grouped by their first 64 bits, because a single customer controls the rest.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -27,15 +25,15 @@ use tokio::sync::Notify;
 
 use crate::message::client::client_network;
 
-/// Who takes the places away from others is logged, this often at most.
+/// Minimum interval between warnings about the address that holds the most slots.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// See the head of this file. Clones share the places.
+/// A pool of slots that is shared fairly between addresses. Clones share the slots.
 #[derive(Clone)]
 pub struct FairSlotPool(Arc<SlotPoolShared>);
 
 struct SlotPoolShared {
-    /// What the places are for, in the log and in `strongroom_refused_total`.
+    /// The pool's name in the log and in `strongroom_refused_total`.
     name: &'static str,
     capacity: usize,
     refusals: Counter,
@@ -45,16 +43,16 @@ struct SlotPoolShared {
 #[derive(Default)]
 struct SlotPoolState {
     in_use: usize,
-    /// Of the next place: the oldest has the smallest.
+    /// The ID of the next slot. IDs increase, so the oldest slot has the smallest.
     next_id: u64,
-    /// What may be taken away.
+    /// The unprotected slots of each address by ID, with the signal that evicts them.
     evictable_by_source: HashMap<IpAddr, BTreeMap<u64, Arc<Notify>>>,
-    /// How many are [kept for](FairSlot::protect_in_group) each purpose.
+    /// The number of [protected](FairSlot::protect_in_group) slots of each group.
     protected_by_group: HashMap<String, usize>,
     last_warned_at: Option<Instant>,
 }
 
-/// A place; given back when dropped.
+/// A slot of a [`FairSlotPool`], released when dropped.
 pub struct FairSlot {
     pool: FairSlotPool,
     source: IpAddr,
@@ -64,13 +62,13 @@ pub struct FairSlot {
     group: OnceLock<String>,
 }
 
-/// The place was needed for others.
+/// The slot was evicted, or refused, in favor of other clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("evicted to admit another unauthenticated client")]
 pub struct EvictedError;
 
 impl FairSlotPool {
-    /// `most` places for `what`, a word for the log and for metrics.
+    /// Creates a pool of `capacity` slots. `name` labels it in the log and in metrics.
     #[must_use]
     pub fn new(capacity: usize, name: &'static str) -> Self {
         Self(Arc::new(SlotPoolShared {
@@ -81,7 +79,7 @@ impl FairSlotPool {
         }))
     }
 
-    /// A place for a client at `address`; `None` if all are kept.
+    /// Acquires a slot for a client at `address`, and evicts another if necessary. Returns `None` if all are protected.
     #[must_use]
     pub fn acquire(&self, address: IpAddr) -> Option<FairSlot> {
         let source = client_network(address);
@@ -107,16 +105,17 @@ impl FairSlotPool {
         })
     }
 
-    /// Frees the oldest place of whoever holds the most.
+    /// Evicts the oldest slot of the address that holds the most.
     fn evict(&self, state: &mut SlotPoolState) -> Option<()> {
         let largest = state
             .evictable_by_source
             .iter()
             .max_by_key(|(_, source_slots)| source_slots.len());
-        let (source, source_slots) =
+        let (source, slot_count) =
             largest.map(|(source, source_slots)| (*source, source_slots.len()))?;
         let oldest = *state.evictable_by_source.get(&source)?.first_key_value()?.0;
         state.remove(source, oldest)?.notify_one();
+
         let now = Instant::now();
         if state
             .last_warned_at
@@ -124,8 +123,9 @@ impl FairSlotPool {
         {
             state.last_warned_at = Some(now);
             tracing::warn!(
-                address = %source, held = source_slots, of = self.0.capacity, what = self.0.name,
-                "the limit for clients without a valid token is reached; evicting the oldest entry of the address that has the most"
+                address = %source, held = slot_count, of = self.0.capacity, what = self.0.name,
+                "the limit for clients without a valid token is reached; evicting the oldest \
+                 entry of the address that has the most"
             );
         }
         Some(())
@@ -137,7 +137,7 @@ impl FairSlotPool {
 }
 
 impl SlotPoolState {
-    /// Takes a place that may be taken away off the books.
+    /// Releases an unprotected slot, and returns its eviction signal; `None` if it is already gone.
     fn remove(&mut self, source: IpAddr, id: u64) -> Option<Arc<Notify>> {
         let source_slots = self.evictable_by_source.get_mut(&source)?;
         let evicted = source_slots.remove(&id)?;
@@ -150,12 +150,13 @@ impl SlotPoolState {
 }
 
 impl FairSlot {
-    /// What `work` gives, unless the place is needed for others before.
+    /// Runs `future`, unless the slot is evicted first.
     ///
     /// # Errors
-    /// [`EvictedError`]; the work is dropped then.
+    /// [`EvictedError`]; the future is then dropped.
     pub async fn run_until_evicted<F: Future>(&self, future: F) -> Result<F::Output, EvictedError> {
-        let (mut future, mut evicted) = (pin!(future), pin!(self.evicted.notified()));
+        let mut future = pin!(future);
+        let mut evicted = pin!(self.evicted.notified());
         std::future::poll_fn(|context| {
             if let Poll::Ready(output) = future.as_mut().poll(context) {
                 return Poll::Ready(Ok(output));
@@ -168,16 +169,16 @@ impl FairSlot {
         .await
     }
 
-    /// From now on the place cannot be taken away. Costs next to nothing when repeated.
+    /// Protects the slot from eviction. Repeated calls cost next to nothing.
     ///
     /// # Errors
-    /// It was, just before.
+    /// [`EvictedError`] if it has already been evicted.
     pub fn protect(&self) -> Result<(), EvictedError> {
         if self.is_protected.load(Ordering::Relaxed) {
             return Ok(());
         }
         let mut state = self.pool.lock();
-        // Two at the same time: the second finds it done.
+        // A concurrent call may have protected it before this one got the lock.
         if self.is_protected.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -187,7 +188,7 @@ impl FairSlot {
         Ok(())
     }
 
-    /// The same, if `purpose` has fewer places than are left: one that hangs gets half of them, the next a quarter, and so on.
+    /// Like [`FairSlot::protect`], if `group` has fewer protected slots than remain. So a group that hangs gets half of the pool, the next a quarter, and so on.
     pub(crate) fn protect_in_group(&self, group: &str) -> Result<(), EvictedError> {
         let mut state = self.pool.lock();
         let remaining = self
@@ -225,7 +226,7 @@ impl Drop for FairSlot {
         if self.is_protected.load(Ordering::Relaxed) {
             state.in_use -= 1;
         } else {
-            // Not there any more: it was taken away.
+            // Does nothing if the slot was evicted.
             state.remove(self.source, self.id);
         }
     }

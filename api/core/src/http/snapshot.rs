@@ -1,10 +1,10 @@
-//! Gets a snapshot save or restore to the node that executes it. Only the bodies are special: both pass through the pipeline.
+//! Routes a snapshot save or restore to the node that executes it. Only the bodies are special: both pass through the pipeline.
 //!
 //! Invariants
 //! - A body is never in memory as a whole, in either direction.
-//! - A snapshot is what this node holds after a linearizable barrier, which may fail if a stale one is requested; any node gives it.
-//! - Of a restore nothing is taken without a valid token, but on a node that belongs to no cluster.
-//! - A restore is carried out by the leader; its body is sent there once, so it is not tried again.
+//! - A snapshot is this node's state after a linearizable barrier, which may fail if a stale one is requested. Any node serves it.
+//! - No data of a restore is accepted without a valid token, except on a node that belongs to no cluster.
+//! - A restore is executed by the leader. Its body can be sent there only once, so it is not retried.
 
 use std::{
     sync::Arc,
@@ -32,12 +32,12 @@ use crate::{
     sys::cluster::snapshot,
 };
 
-/// Longest time a transfer may take; one that stands still is cut off long before.
+/// Longest time a transfer may take; one that stalls is cut off long before.
 pub(super) const MAX_TRANSFER_DURATION: Duration = Duration::from_secs(24 * 3600);
 /// How long a request for a stale snapshot waits for a leader.
 const STALE_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether a request to this (still encoded) path gets the time for a transfer.
+/// Whether a request to this (still encoded) path gets [`MAX_TRANSFER_DURATION`] as its timeout.
 pub(super) fn may_be_streamed(path: &str) -> bool {
     let relative_path = path.strip_prefix("/v1/sys/");
     relative_path
@@ -57,7 +57,7 @@ impl RequestHead {
 }
 
 impl HttpServer {
-    /// `hear_out`: the body of a refused request has to be read.
+    /// Serves a snapshot save or restore. With `must_drain`, the body of a refused request is drained.
     pub(super) async fn serve_snapshot(
         &self,
         head: RequestHead,
@@ -65,7 +65,8 @@ impl HttpServer {
         must_drain: bool,
         connection: &ApiConnection,
     ) -> Result<HttpResponse, ApiError> {
-        let (upload, client) = (UploadBody::new(body), head.client);
+        let upload = UploadBody::new(body);
+        let client = head.client;
         let outcome = self.transfer_snapshot(head, &upload, connection).await;
         if outcome.is_err() && must_drain {
             self.drain_body(client, upload.take()).await;
@@ -87,6 +88,7 @@ impl HttpServer {
                 snapshot::create_cluster(self.node.snapshots(), path, &api.fields, upload).await?;
             return HttpResponse::from_response(&response, &api.request_id.to_string());
         }
+
         let leader_deadline =
             leader_wait_deadline(Instant::now() + self.settings.max_request_duration);
         let facts = head.endpoint_facts(None);
@@ -97,6 +99,7 @@ impl HttpServer {
             Ok(admitted) => admitted,
             Err(error) => return self.reject(head, facts, error).await,
         };
+
         let core = admitted.core.ok_or(ApiError::Sealed)?;
         let mut api = self.request_without_body(head, Some(&core));
         api.cached_token = admitted.cached_token;
@@ -104,6 +107,7 @@ impl HttpServer {
         if !self.from_follower {
             dispatch::enforce_rate_limit(&self.node, &core, &api, facts).await?;
         }
+
         if is_restore {
             self.restore_snapshot(&core, &api, upload, leader_deadline)
                 .await
@@ -140,7 +144,7 @@ impl HttpServer {
         loop {
             match self.node.role() {
                 NodeRole::Leader => {
-                    // It may lead no more without knowing: then it knows neither the newest tokens nor who was revoked.
+                    // This node may have been deposed without knowing, and would then miss new tokens and revocations.
                     core.storage().linearize(leader_deadline).await?;
                     return self.execute(core, api, DispatchMode::Execute).await;
                 }
@@ -158,7 +162,7 @@ impl HttpServer {
                     return match from_leader_response(
                         self.node.forward_stream(request, leader_deadline).await,
                     ) {
-                        // The body is gone: the client must send it again.
+                        // The body is consumed, so the client must send it again.
                         Err(ApiError::NotLeader) => Err(ApiError::NoLeader),
                         other => other,
                     };

@@ -1,12 +1,10 @@
 //! Reusable timers for time-outs that nearly every request sets and that rarely fire.
 //!
-//! A timer that is made and dropped goes into the runtime's wheel and out again, under its lock. One that is only moved to a
-//! later time does neither: so those that are done with are kept and moved. Best is an [`TimerPool`] for each task: its timer
-//! then wakes the same task every time, and no other thread touches it.
+//! A timer that is created and dropped enters and leaves the runtime's timer wheel, under its lock. One that is only reset to a later time does neither, so finished timers are pooled and reset. One [`TimerPool`] for each task works best: its timer then wakes the same task every time, and no other thread touches it.
 //!
 //! Invariants
-//! - All alarms of one [`TimerPool`] are set for about the same time ahead, or moving one is no cheaper than making one.
-//! - No more than [`MAX_POOLED_TIMERS`] are kept. One that is kept may go off and wake a task that does not wait for it any more.
+//! - All timers of one [`TimerPool`] have about the same timeout, or resetting one is no cheaper than creating one.
+//! - No more than [`MAX_POOLED_TIMERS`] are pooled. A pooled timer may fire and wake a task that no longer waits for it.
 
 use std::{
     future::{Future, poll_fn},
@@ -18,19 +16,19 @@ use std::{
 
 use tokio::time::{Sleep, sleep_until};
 
-/// Timers that may lie ready: as many as there are requests in flight at a time, usually.
+/// Maximum number of idle timers: about the usual number of requests in flight.
 const MAX_POOLED_TIMERS: usize = 256;
 
-/// Alarms that are used again. Clones share them; of one runtime only.
+/// A pool of reusable timers, for one runtime only. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct TimerPool(Arc<Mutex<Vec<Pin<Box<Sleep>>>>>);
 
-/// The time has come.
+/// The deadline has passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Elapsed;
 
 impl TimerPool {
-    /// One that goes off at `time`.
+    /// Returns a timer that fires at `deadline`.
     #[must_use]
     pub fn sleep_until(&self, deadline: Instant) -> PooledTimer {
         let pooled = self.lock().pop();
@@ -47,10 +45,10 @@ impl TimerPool {
         }
     }
 
-    /// What `work` gives, if it does before `time`. Nothing is set for what needs no waiting.
+    /// Runs `future` until `deadline`. No timer is set if it is ready at once.
     ///
     /// # Errors
-    /// [`Elapsed`] when it does not; the work is dropped.
+    /// [`Elapsed`] if it does not finish in time; the future is then dropped.
     pub async fn timeout_at<F: Future>(
         &self,
         deadline: Instant,
@@ -63,7 +61,7 @@ impl TimerPool {
                 return Poll::Ready(Ok(output));
             }
             let timer = timer.get_or_insert_with(|| self.sleep_until(deadline));
-            // Not out of the task's budget: work that has used it up would never be too late.
+            // Exempt from the task's cooperative budget: a future that uses it up would otherwise never time out.
             pin!(tokio::task::coop::unconstrained(timer))
                 .poll(context)
                 .map(|()| Err(Elapsed))
@@ -76,10 +74,10 @@ impl TimerPool {
     }
 }
 
-/// Becomes ready at its time.
+/// A future that is ready at its deadline. Its timer returns to the pool when it is dropped.
 #[derive(Debug)]
 pub struct PooledTimer {
-    /// Taken only when the alarm is dropped.
+    /// Taken only on drop.
     sleep: Option<Pin<Box<Sleep>>>,
     pool: TimerPool,
 }

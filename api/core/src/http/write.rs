@@ -26,16 +26,15 @@ use crate::{
     state::core::Core,
 };
 
-/// Times a request is decided anew because others keep changing what it depends on.
+/// Maximum number of attempts of a request whose command conflicts with other writes.
 const MAX_CONFLICT_ATTEMPTS: usize = 16;
-/// Longest wait for others to which the same happens.
+/// Longest wait for the lock that serializes conflicting requests.
 const CONFLICT_LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 
 impl HttpServer {
-    /// Has a write carried out by whoever leads, waiting for a leader if there is none.
+    /// Executes a write on the leader, and waits for one if there is none.
     ///
-    /// It is sent again after a loss of leadership, or of the connection to the leader: its id makes sure that it is
-    /// applied once. `perhaps_applied`: a copy that was sent before may be.
+    /// The write is sent again after a loss of leadership, or of the connection to the leader: its ID ensures that it is applied once. `maybe_applied` means that an earlier copy may have been applied.
     pub(super) async fn execute_write(
         &self,
         core: &Arc<Core>,
@@ -45,15 +44,10 @@ impl HttpServer {
         mut maybe_applied: bool,
     ) -> Result<HttpResponse, ApiError> {
         let leader_deadline = leader_wait_deadline(api.deadline);
-        // What this node knows may be so old that the log has forgotten since when the request is known.
+        // This node's commit index may be so old that the log's idempotency records no longer reach back to it.
         let mut is_first_copy = !api.has_client_request_id;
-        if !self.from_follower
-            && !api.no_forwarding
-            && facts.placement == Placement::AnyNode
-            && matches!(self.node.role(), NodeRole::Follower { .. })
-            && !self.node.falls_behind()
-            && !hsm_outage::was_rerouted()
-        {
+
+        if self.can_prepare_on_follower(&api, facts) {
             match follower_write::try_on_follower(&self.node, core, &api).await {
                 FollowerWriteOutcome::Committed(response) => return Ok(response),
                 FollowerWriteOutcome::Forward => {}
@@ -63,10 +57,11 @@ impl HttpServer {
                 FollowerWriteOutcome::OutcomeUnknown => maybe_applied = true,
             }
         }
+
         loop {
             // The next leader must recognize what an attempt here has committed.
             is_first_copy &= !maybe_applied && !api.label.has_used_token.load(Ordering::Relaxed);
-            // The first copy is known since it arrives at the leader, however far this node was behind; from then on, since it came here.
+            // The first copy counts as first seen when it reaches the leader, however far this node lags. Later copies carry the index at which the request arrived here.
             let encode_id = if is_first_copy {
                 RequestId::to_first_forwarded
             } else {
@@ -75,6 +70,7 @@ impl HttpServer {
             let role = self.node.role();
             api.is_retry |= maybe_applied;
             is_first_copy &= matches!(role, NodeRole::Leader);
+
             let outcome = match role {
                 NodeRole::Leader => match self
                     .execute_as_leader(core, &mut api, facts, maybe_applied)
@@ -89,46 +85,33 @@ impl HttpServer {
                 NodeRole::Follower { .. } | NodeRole::NoLeader if self.from_follower => {
                     Err(ApiError::NotLeader)
                 }
-                // The client would send it again under another id.
+                // After a redirect, the client would send it again under another ID.
                 NodeRole::Follower { .. } if api.no_forwarding && maybe_applied => {
                     return Err(ApiError::OutcomeUnknown);
                 }
                 NodeRole::Follower { leader_api_addr } if api.no_forwarding => {
-                    let target = api.label.uri.path_and_query().map_or("/", |p| p.as_str());
+                    let target = api.label.uri.path_and_query();
+                    let target = target.map_or("/", |target| target.as_str());
                     let leader = leader_api_addr.trim_end_matches('/');
                     return Ok(redirect(&format!("{leader}{target}"), None));
                 }
-                // Who leads is known: what takes long there, a removal of much data for one, is waited for.
+                // The leader is known, so a slow operation there, such as removing much data, gets the request's full time.
                 NodeRole::Follower { .. } => {
                     self.forward(&api, &body, encode_id, deadline_with_margin(api.deadline))
                         .await
                 }
                 NodeRole::NoLeader => self.forward(&api, &body, encode_id, leader_deadline).await,
             };
-            let should_retry = match &outcome {
-                Err(ApiError::NotLeader | ApiError::NoLeader) => true,
-                Err(ApiError::OutcomeUnknown) => {
-                    maybe_applied = true;
-                    facts.is_retryable
-                }
-                // The first copy may have been applied: "nothing was written" is true of this copy only.
-                Err(
-                    ApiError::Unavailable(_)
-                    | ApiError::Overtaken
-                    | ApiError::Overloaded(_)
-                    | ApiError::NoRoom(_),
-                ) => maybe_applied,
-                Ok(response) => maybe_applied && is_retryable_status(response.status),
-                Err(_) => false,
-            };
+
+            maybe_applied |= matches!(outcome, Err(ApiError::OutcomeUnknown));
             if self.from_follower {
                 return match outcome {
-                    // Of a copy that was sent before, the follower must not take it for the truth.
+                    // "Nothing was written" would be false if an earlier copy was applied.
                     Err(ApiError::NotLeader) if maybe_applied => Err(ApiError::OutcomeUnknown),
                     outcome => outcome,
                 };
             }
-            if !should_retry {
+            if !should_retry(&outcome, facts, maybe_applied) {
                 return final_outcome(outcome, maybe_applied);
             }
             if Instant::now() >= leader_deadline {
@@ -142,11 +125,19 @@ impl HttpServer {
         }
     }
 
-    /// Carries a write out as the leader that this node takes itself for.
+    /// Whether to try executing the write here, and sending only its command to the leader.
+    fn can_prepare_on_follower(&self, api: &ApiRequest, facts: EndpointFacts) -> bool {
+        !self.from_follower
+            && !api.no_forwarding
+            && facts.placement == Placement::AnyNode
+            && matches!(self.node.role(), NodeRole::Follower { .. })
+            && !self.node.falls_behind()
+            && !hsm_outage::was_rerouted()
+    }
+
+    /// Executes a write on this node, which considers itself the leader.
     ///
-    /// A change that the cluster has agreed to proves that it leads, so a write that succeeds costs nothing more. Any other answer
-    /// (nothing to do, no such mount, permission denied) was decided on this node's own state, which is old if another node has been
-    /// elected without its knowledge: it is given only if no other has.
+    /// A committed change proves that it leads, so a write that succeeds needs no further check. Any other response (nothing to do, no such mount, permission denied) was decided on this node's own state, which is stale if another node has been elected without its knowledge. Such a response is returned only after leadership is confirmed.
     async fn execute_as_leader(
         &self,
         core: &Arc<Core>,
@@ -156,34 +147,31 @@ impl HttpServer {
     ) -> Result<HttpResponse, ApiError> {
         let storage = core.storage();
         let term = storage.leading_term().ok_or(ApiError::NotLeader)?;
-        let (mut conflict_guard, mut mounts_guard) = (None, None);
+        let mut conflict_guard = None;
+        let mut mounts_guard = None;
         if facts.changes_mounts {
             mounts_guard = Some(core.mounts().acquire_change_permit().await);
         }
-        // What an earlier attempt changed, maybe as a follower, says nothing about this one.
+        // Clears the flag of an earlier attempt, maybe as a follower, which says nothing about this one.
         api.request_id.take_changed();
+
         for attempt in 0..MAX_CONFLICT_ATTEMPTS {
             let mut replay = None;
             if maybe_applied || self.from_follower || api.has_client_request_id {
-                // An earlier copy may have done it, and what it was answered is what has happened.
+                // An earlier copy may have been applied, and then its response is the one to return.
                 match storage.idempotency_record(&api.request_id).await? {
-                    None => {}
-                    // A step of several, or one that says nothing: it goes on from there.
-                    Some(IdempotencyRecord::Applied {
-                        answer: response, ..
-                    }) if response.is_empty() => {}
-                    Some(IdempotencyRecord::Applied {
-                        index,
-                        answer: response,
-                    }) => {
-                        replay = Some(Replay::new(index, response));
+                    Some(IdempotencyRecord::Applied { index, answer }) if !answer.is_empty() => {
+                        replay = Some(Replay::new(index, answer));
                     }
+                    // An empty record is one step of several, or has no response: execution continues from there.
+                    Some(IdempotencyRecord::Applied { .. }) | None => {}
                     Some(IdempotencyRecord::CheckFailed) => {
                         api.request_id = api.request_id.derive_retry();
                         continue;
                     }
                 }
             }
+
             let mounts_version = core.mounts().cached().version;
             let mode = replay
                 .as_ref()
@@ -192,15 +180,13 @@ impl HttpServer {
             let outcome = self.execute(core, api, mode).await;
             let is_rerouted = !was_rerouted && hsm_outage::was_rerouted();
             let has_written = api.request_id.take_changed();
-            let status = match &outcome {
-                Ok(response) => response.status,
-                Err(error) => error.status(),
-            };
+            let status = outcome_status(&outcome);
+
             match &outcome {
-                // What it was decided on has changed.
+                // A value that the request has read has changed since.
                 Err(ApiError::Overtaken) if !has_written => {
                     api.request_id = api.request_id.derive_retry();
-                    // Those that overtake one another go on one after the other, unless one of them takes long.
+                    // Conflicting requests are retried one at a time, unless one of them takes long.
                     if conflict_guard.is_none() {
                         let waited =
                             tokio::time::timeout(CONFLICT_LOCK_TIMEOUT, core.conflict_lock()).await;
@@ -236,8 +222,9 @@ impl HttpServer {
                 }
                 Ok(_) | Err(_) => {}
             }
+
             drop(mounts_guard);
-            // What went wrong in this node is no decision.
+            // A server error or a retryable one is not a decision based on the state.
             if !has_written && !status.is_server_error() && !is_retryable_status(status) {
                 storage
                     .confirm_leader(term, leader_wait_deadline(api.deadline))
@@ -249,23 +236,46 @@ impl HttpServer {
     }
 }
 
-/// The last outcome of a request as its client may take it. A refusal is about the copy that was sent last; if a former one
-/// may have been applied, it says nothing about the request: a token that has revoked itself is refused afterwards.
+fn outcome_status(outcome: &Result<HttpResponse, ApiError>) -> StatusCode {
+    match outcome {
+        Ok(response) => response.status,
+        Err(error) => error.status(),
+    }
+}
+
+/// Whether to send a write again after this outcome of its latest copy.
+fn should_retry(
+    outcome: &Result<HttpResponse, ApiError>,
+    facts: EndpointFacts,
+    maybe_applied: bool,
+) -> bool {
+    match outcome {
+        Err(ApiError::NotLeader | ApiError::NoLeader) => true,
+        Err(ApiError::OutcomeUnknown) => facts.is_retryable,
+        // An earlier copy may have been applied: "nothing was written" is true of this copy only.
+        Err(
+            ApiError::Unavailable(_)
+            | ApiError::Overtaken
+            | ApiError::Overloaded(_)
+            | ApiError::NoRoom(_),
+        ) => maybe_applied,
+        Ok(response) => maybe_applied && is_retryable_status(response.status),
+        Err(_) => false,
+    }
+}
+
+/// The outcome to report to the client. A refusal applies only to the last copy. If an earlier one may have been applied, it says nothing about the request: a token that has revoked itself is refused afterwards.
 fn final_outcome(
     outcome: Result<HttpResponse, ApiError>,
     maybe_applied: bool,
 ) -> Result<HttpResponse, ApiError> {
-    let is_refused = match &outcome {
-        Ok(response) => response.status.is_client_error(),
-        Err(error) => error.status().is_client_error(),
-    };
-    if maybe_applied && is_refused {
+    if maybe_applied && outcome_status(&outcome).is_client_error() {
         return Err(ApiError::OutcomeUnknown);
     }
     outcome
 }
 
-/// Whether an answer says that nothing was done and that it is worth another try.
+/// Whether a status means that nothing was done, and that a retry may succeed.
 pub(super) fn is_retryable_status(status: StatusCode) -> bool {
     matches!(
         status,

@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// The child of `parent` with this name and ID, if Strongroom can have it.
+/// The child of `parent` with this name and ID, if both are valid in Strongroom.
 pub fn namespace(parent: &Namespace, name: &str, id: &str) -> Result<Namespace, Failure> {
     if matches!(id, "" | "root") || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
         return Err(Failure::bad_request("its ID is not valid"));
@@ -31,7 +31,11 @@ pub fn built_in(namespace: &Namespace) -> [Mount; 4] {
 /// Sets the state of the namespace whose `sys/` mount is `system`. It is locked unless `unlock_key` is empty.
 pub fn set_state(system: &mut Mount, custom_metadata: StringMap, unlock_key: &str) {
     system.state.custom_metadata = custom_metadata;
-    system.state.lock = (!unlock_key.is_empty()).then(|| unlock_key_digest(unlock_key));
+    system.state.lock = if unlock_key.is_empty() {
+        None
+    } else {
+        Some(unlock_key_digest(unlock_key))
+    };
 }
 
 /// A secrets engine with default settings and new identifiers, if its type and path can be enabled.

@@ -1,4 +1,4 @@
-//! What `strongroom operator import` builds its [`ImportItem`]s with. Nothing here needs a cluster, and no request uses it.
+//! Functions with which `strongroom operator import` builds its [`ImportItem`]s. Nothing here needs a cluster, and no request uses it.
 
 pub mod layout;
 pub mod settings;

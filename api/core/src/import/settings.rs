@@ -1,4 +1,4 @@
-//! Settings of `sys/`, checked as requests are, without a cluster.
+//! Imports the settings of `sys/`, with the validation of the API but without a cluster.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -35,7 +35,7 @@ pub struct QuotaSet {
 }
 
 impl QuotaSet {
-    /// No quotas yet, on a cluster with these mounts.
+    /// Creates an empty set for a cluster with these mounts.
     pub fn new<'m>(mounts: impl Iterator<Item = &'m Mount>) -> Self {
         Self {
             quotas: Quotas::default(),
@@ -59,7 +59,7 @@ impl QuotaSet {
         quotas::add_lease_count(&mut self.quotas, &self.mounts, decode(fields)?)
     }
 
-    /// Writes them to `store`, which belongs to the root namespace's `sys/`.
+    /// Writes the quotas to `transaction`, which must belong to the root namespace's `sys/`.
     pub fn save(&self, transaction: &Transaction<'_>) -> Result<(), Failure> {
         transaction.put("", &self.quotas)
     }
@@ -70,7 +70,7 @@ fn decode<T: DeserializeOwned>(fields: &Map<String, Value>) -> Result<T, Failure
         .map_err(|_| Failure::bad_request("a field has an unexpected type"))
 }
 
-/// The item for an audit device, and why the server will not enable it if its type or an option is not supported. Its target is not opened.
+/// Builds the item for an audit device. Also returns the reason why the server will not enable it, if its type or an option is not supported. Its target is not opened.
 pub fn audit_device(
     path: &str,
     kind: String,

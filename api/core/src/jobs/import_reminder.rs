@@ -1,4 +1,4 @@
-//! Makes an import visible that nobody has activated: until then, expired credentials stay valid in other systems.
+//! Warns about an import that has not been activated: until then, expired credentials stay valid in other systems.
 
 use std::time::{Duration, Instant};
 
@@ -35,14 +35,15 @@ impl ImportReminder {
         {
             self.last_warned_at = Some(Instant::now());
             tracing::warn!(
-                "the import is not activated: leases are not revoked, credentials are not rotated and CRLs are not rebuilt on schedule until \
-                 `strongroom operator import -activate` is run"
+                "the import is not activated: leases are not revoked, credentials are not rotated \
+                 and CRLs are not rebuilt on schedule until `strongroom operator import \
+                 -activate` is run"
             );
         }
     }
 }
 
-/// Another node reports from now on.
+/// Resets the gauge, because the next leader reports it from now on.
 impl Drop for ImportReminder {
     fn drop(&mut self) {
         if self.is_paused == Some(true) {

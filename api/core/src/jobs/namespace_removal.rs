@@ -1,9 +1,8 @@
-//! What the leader does about a namespace that is being deleted: it ends its tokens and leases, waits until all is revoked, and removes
-//! data and mounts.
+//! The leader's deletion of a namespace: it revokes its tokens and leases, waits until no revocation is pending, and removes its data and mounts.
 //!
 //! Invariants
-//! - What is left to do is what is still stored, and the `sys/` mount goes last: the next leader goes on.
-//! - An engine keeps its data as long as it has something to revoke.
+//! - The remaining work is whatever is still stored, and the `sys/` mount is removed last, so the next leader can continue.
+//! - An engine keeps its data as long as it has pending revocations.
 
 use std::sync::Arc;
 
@@ -22,13 +21,14 @@ use crate::{
 /// Mounts that one command removes.
 const MOUNTS_PER_COMMAND: usize = 100;
 
-/// Goes as far as it can; to be called again as long as the namespace is in the table.
+/// Deletes as much as it can. Must be called again as long as the namespace is in the mount table.
 pub(crate) async fn remove_namespace(
     core: &Core,
     namespace: &Namespace,
     clock: RevocationClock,
 ) -> Result<(), ApiError> {
-    let (storage, id) = (core.storage(), RequestId::random());
+    let storage = core.storage();
+    let id = RequestId::random();
     let table = core.mounts().current(storage).await?;
     let system = table
         .system_mount(namespace)
@@ -36,15 +36,18 @@ pub(crate) async fn remove_namespace(
     let Some((system, folder)) = system.zip(namespace.storage_folder()) else {
         return Ok(());
     };
-    // Only root tokens have no lease, and there are none in here.
+
+    // This revokes all tokens too: only root tokens have no lease, and a child namespace has none of them.
     leases::revoke_prefix(storage, namespace.path(), &id, clock).await?;
     for mount in table.in_namespace(namespace).iter() {
         if leases::has_pending_revocations(storage, &mount.uuid).await? {
             return Ok(());
         }
     }
+
     loop {
         sys::mounts::endpoints::remove_folder(storage, &folder, &id, clock).await?;
+
         // Otherwise all but one of the namespaces that are deleted together would lose the race for the table, and wait for another round.
         let _guard = core.mounts().acquire_change_permit().await;
         let table = core.mounts().current(storage).await?;
@@ -60,6 +63,7 @@ pub(crate) async fn remove_namespace(
         if is_last {
             removed_mounts.push(system);
         }
+
         let mut batch = Batch::default();
         table.rewrite(&[], &removed_mounts, &mut batch)?;
         storage

@@ -1,7 +1,6 @@
 //! Decides when the leader scans a queue in storage again.
 //!
-//! A scan steps over the tombstones of all that has left the queue since the last compaction. After a bulk revocation, even an empty queue
-//! is therefore slow to scan, and it stays so for as long as little is written.
+//! A scan steps over the tombstones of all entries that have left the queue since the last compaction. After a bulk revocation, even an empty queue is therefore slow to scan, and it stays so for as long as little is written.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +10,7 @@ const NORMAL_READ_DURATION: Duration = Duration::from_millis(10);
 const PAUSE_FACTOR: u32 = 50;
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
-/// The pace of one queue's scans.
+/// Paces the scans of one queue.
 #[derive(Default)]
 pub(super) struct ScanPacer {
     /// The applied log index when the last scan began.
@@ -38,7 +37,7 @@ impl ScanPacer {
         true
     }
 
-    /// Runs one read of the scan.
+    /// Runs one read of the scan, and adds its excess time to the next pause.
     pub(super) async fn timed_read<T>(&mut self, read: impl Future<Output = T>) -> T {
         let started_at = Instant::now();
         let output = read.await;
@@ -46,7 +45,7 @@ impl ScanPacer {
         output
     }
 
-    /// Ends the scan. `is_idle`: it leaves nothing to do.
+    /// Ends the scan. `is_idle` means that it has left nothing to do.
     pub(super) fn end(&mut self, is_idle: bool) {
         let pause = self
             .excess_read_time

@@ -11,21 +11,21 @@ use crate::{
     storage::{Batch, ReencryptOutcome, Storage, StorageError},
 };
 
-/// Keys that a step looks at.
+/// Stored keys that are listed at once.
 const KEYS_PER_SCAN: usize = 256;
-/// Values that a command writes.
+/// Maximum number of values that a command writes.
 const VALUES_PER_COMMAND: usize = 64;
-/// Keys after which the place is written down though nothing had to be written.
+/// Number of keys after which the position is stored even if no value had to be written.
 const KEYS_PER_CHECKPOINT: u64 = 16 * KEYS_PER_SCAN as u64;
-/// How often values that others have just written may thwart a command, before each has one of its own.
+/// Number of conflicts with concurrent writes after which each value gets a command of its own.
 const MAX_BATCH_CONFLICTS: u32 = 3;
-/// How often one by itself is tried.
+/// Maximum number of attempts to write a single value.
 const MAX_SINGLE_VALUE_ATTEMPTS: usize = 16;
 
-/// Takes the walk one bounded step further. `false`: there is nothing to do. Only the leader can.
+/// Advances the rewrap by one bounded step. Returns `false` if there is nothing to do. Only the leader can call this.
 ///
 /// # Errors
-/// The next step goes on, whoever leads then.
+/// After any error the next step continues, on whichever node leads then.
 pub async fn step(storage: &Storage, now_ms: u64, deadline: Instant) -> Result<bool, StorageError> {
     let status = status(storage).await?;
     if !status.is_running {
@@ -36,7 +36,8 @@ pub async fn step(storage: &Storage, now_ms: u64, deadline: Instant) -> Result<b
     }
     let mut conflicts = 0;
     loop {
-        match try_step(storage, now_ms, deadline, conflicts >= MAX_BATCH_CONFLICTS).await {
+        let one_per_command = conflicts >= MAX_BATCH_CONFLICTS;
+        match try_step(storage, now_ms, deadline, one_per_command).await {
             Err(StorageError::Store(StoreError::CheckFailed))
                 if conflicts <= MAX_BATCH_CONFLICTS =>
             {
@@ -47,7 +48,7 @@ pub async fn step(storage: &Storage, now_ms: u64, deadline: Instant) -> Result<b
     }
 }
 
-/// `apart`: each value in a command of its own.
+/// Re-encrypts the next values, and commits them with the new position. With `one_per_command`, each value gets a command of its own.
 async fn try_step(
     storage: &Storage,
     now_ms: u64,
@@ -56,20 +57,23 @@ async fn try_step(
 ) -> Result<(), StorageError> {
     let in_use = storage.barrier().keys_in_use();
     let was_secondary = storage.barrier().dr_role().is_secondary();
-    let (progress, expect) = RewrapProgress::load(storage).await?;
+    let (progress, precondition) = RewrapProgress::load(storage).await?;
     let partial = last_partial_wrap_index(storage).await?;
     let resumable = progress.filter(|progress| progress.is_for(&in_use) && !progress.done);
     let mut progress = resumable.unwrap_or_else(|| RewrapProgress::new(&in_use, partial, now_ms));
     let keys = progress.keys();
-    // Written in this very command.
+    // The progress record is skipped: this step's command writes it anyway.
     let progress_key = storage.stored_key(PATH)?;
-    let (mut batch, mut bytes, mut values) = (Batch::default(), 0, 0);
-    let (processed_before, max_bytes) = (progress.processed, storage.max_batch_bytes());
-    // A slow HSM must leave time to write down how far the step has come.
-    let (started_at, budget) = (
-        Instant::now(),
-        deadline.saturating_duration_since(Instant::now()) / 2,
-    );
+
+    let mut batch = Batch::default();
+    let mut bytes = 0;
+    let mut values = 0;
+    let processed_before = progress.processed;
+    let max_bytes = storage.max_batch_bytes();
+    // A slow HSM must leave time to commit the step's progress.
+    let started_at = Instant::now();
+    let budget = deadline.saturating_duration_since(Instant::now()) / 2;
+
     'step: while values < VALUES_PER_COMMAND
         && progress.processed - processed_before < KEYS_PER_CHECKPOINT
     {
@@ -82,6 +86,7 @@ async fn try_step(
             progress.ended_ms = now_ms;
             break;
         }
+
         let mut page = storage.read_ahead(page).boxed();
         while let Some((key, read)) = page.next().await {
             if *key == *progress_key {
@@ -96,18 +101,19 @@ async fn try_step(
                 }
                 examined => examined,
             };
+
             progress.after = BASE64.encode(&key);
             progress.processed += 1;
             match examined {
                 Ok(Some(examined)) => {
                     progress.count_value(&examined);
                     bytes += examined.command_bytes();
-                    if let Some(renewed) = examined.reencrypted {
+                    if let Some(reencrypted) = examined.reencrypted {
                         values += 1;
-                        batch.put_reencrypted(renewed);
+                        batch.put_reencrypted(reencrypted);
                     }
                 }
-                // Deleted a moment ago.
+                // The value was deleted after it was listed.
                 Ok(None) => {}
                 Err(error) => {
                     progress
@@ -120,8 +126,9 @@ async fn try_step(
             }
         }
     }
+
     progress.kept_terms |= was_secondary || storage.barrier().dr_role().is_secondary();
-    progress.put(expect, &mut batch)?;
+    progress.put(precondition, &mut batch)?;
     storage
         .commit_maintenance(batch, &RequestId::random(), deadline)
         .await?;
@@ -136,7 +143,7 @@ async fn try_step(
     Ok(())
 }
 
-/// Writes what was `looked` at in a command of its own, and looks again if somebody else has written there meanwhile.
+/// Writes the `examined` value in a command of its own, and re-encrypts it again if a concurrent write has replaced it.
 async fn rewrap_single_value(
     storage: &Storage,
     key: &[u8],
@@ -145,11 +152,11 @@ async fn rewrap_single_value(
     deadline: Instant,
 ) -> Result<Option<ReencryptOutcome>, StorageError> {
     for _ in 0..MAX_SINGLE_VALUE_ATTEMPTS {
-        let Some(renewed) = examined.reencrypted.take() else {
+        let Some(reencrypted) = examined.reencrypted.take() else {
             return Ok(Some(examined));
         };
         let mut batch = Batch::default();
-        batch.put_reencrypted(renewed);
+        batch.put_reencrypted(reencrypted);
         match storage
             .commit_maintenance(batch, &RequestId::random(), deadline)
             .await
@@ -161,6 +168,7 @@ async fn rewrap_single_value(
             Err(StorageError::Store(StoreError::CheckFailed)) => {}
             Err(error) => return Err(error),
         }
+
         match storage.reencrypt(key, keys).await? {
             Some(newer) => examined = newer,
             None => return Ok(None),

@@ -1,12 +1,10 @@
-//! Seal wrap that is turned on or off, or changes its mode, for a mount which has data: by a tune, the cluster's default mode, or
-//! `disable_sealwrap`.
+//! Converts a mount's data after its seal wrap is turned on or off, or changes its mode: by a tune, the cluster's default mode, or `disable_sealwrap`.
 //!
-//! The change holds for what is written from then on. The leader converts the rest, a bounded number of values at a time; a new leader looks
-//! from the mount's start, which needs no HSM for what is done.
+//! The change applies at once to new writes. The leader converts the existing values, a bounded number at a time. A new leader scans from the mount's start, which needs no HSM for values that are already converted.
 //!
 //! Invariants
 //! - A mount that was ever changed reads values in every form that it has had, so no order of events makes one unreadable.
-//! - A value is replaced only if it still is the one that was read, and the mount is as it was.
+//! - A value is replaced only if neither it nor the mount has changed since it was read.
 //! - When seal wrap is turned on, all values are converted: only the engine knows which of them are secrets.
 
 use std::time::Instant;
@@ -30,29 +28,44 @@ use crate::{
     storage::{Batch, Layer, StorageError},
 };
 
-/// Values that a step looks at.
+/// Maximum number of values that a step checks.
 const VALUES_PER_STEP: usize = 64;
-/// What encryption and an envelope add to a value, bytes, about.
+/// Approximate size that encryption and an envelope add to a value.
 const VALUE_OVERHEAD_BYTES: usize = 512;
 
-/// How far the leader is.
+/// The leader's position in converting seal wrap.
 #[derive(Default)]
 pub struct SealWrapConverter {
-    /// The mount's UUID, its change, and the count of restores that `after` is about.
-    cursor_scope: (String, u64, u64),
-    /// The last stored key that was looked at.
+    cursor_scope: CursorScope,
+    /// The last stored key that was checked.
     last_key: Option<Bytes>,
-    /// Others have written what the last step wanted to.
+    /// The last step has conflicted with a concurrent write.
     had_conflict: bool,
-    /// Follows the conversion of the mounts.
+    /// Runs after all mounts are converted.
     wrapped_responses: WrappedResponsePass,
 }
 
+/// The conversion that [`SealWrapConverter::last_key`] belongs to. The scan restarts when it changes.
+#[derive(Default, PartialEq, Eq)]
+struct CursorScope {
+    mount_uuid: String,
+    /// The number of changes to the mount's seal wrap.
+    change_count: u64,
+    restore_count: u64,
+}
+
+/// The state of a mount's conversion after a step.
+#[derive(PartialEq, Eq)]
+enum ConversionProgress {
+    MorePending,
+    Finished,
+}
+
 impl SealWrapConverter {
-    /// Takes one bounded step; `false`: there is nothing to do. Only the leader can. `disabled`: its `disable_sealwrap`.
+    /// Takes one bounded step. Returns `false` if there is nothing to do. Only the leader can call this; `disabled` is its `disable_sealwrap` setting.
     ///
     /// # Errors
-    /// The next step goes on, whoever leads then.
+    /// After any error the next step continues, on whichever node leads then.
     pub async fn step(
         &mut self,
         core: &Core,
@@ -64,6 +77,7 @@ impl SealWrapConverter {
             self.wrapped_responses = WrappedResponsePass::default();
             return Ok(false);
         }
+
         let default_mode = SealWrapConfig::load(core.storage()).await?.default_mode;
         let mounts = || {
             let all = table.mounts.values();
@@ -71,6 +85,7 @@ impl SealWrapConverter {
                 !mount.tainted && mount.may_change_seal_wrap() && mount.is_supported()
             })
         };
+
         // Settings come first: they determine the layer of new writes, and a conversion may take hours.
         for mount in mounts() {
             let must_switch = if disabled {
@@ -88,19 +103,21 @@ impl SealWrapConverter {
                 return Ok(true);
             }
             if !mount.has_inherited_mode(default_mode) {
-                let follow = |changed: &mut Mount| {
+                let inherit_default = |changed: &mut Mount| {
                     changed.inherit_mode(default_mode);
                     changed.record_seal_wrap_changes_since(mount);
                 };
-                update_mount_if_unchanged(core, mount, deadline, follow).await?;
+                update_mount_if_unchanged(core, mount, deadline, inherit_default).await?;
                 return Ok(true);
             }
         }
+
         for mount in mounts() {
             let Some(changed) = mount.seal_wrap_changed.filter(|change| change.converting) else {
                 continue;
             };
-            if !self.convert_batch(core, &table, mount, deadline).await? {
+            let progress = self.convert_batch(core, &table, mount, deadline).await?;
+            if progress == ConversionProgress::Finished {
                 let finished = SealWrapChange {
                     count: changed.count,
                     always_wrapped: changed.always_wrapped,
@@ -117,43 +134,48 @@ impl SealWrapConverter {
             }
             return Ok(true);
         }
+
         self.wrapped_responses
             .step(core.storage(), &table, deadline)
             .await
     }
 
-    /// `false`: all values have been looked at.
+    /// Converts the next values of `mount` in one command.
     async fn convert_batch(
         &mut self,
         core: &Core,
         table: &MountTable,
         mount: &Mount,
         deadline: Instant,
-    ) -> Result<bool, StorageError> {
+    ) -> Result<ConversionProgress, StorageError> {
         let storage = core.storage();
         let SealWrapChange {
             count, only_mode, ..
         } = mount.seal_wrap_changed.unwrap_or_default();
-        let cursor_scope = (
-            mount.uuid.clone(),
-            count,
-            storage.barrier().keys_in_use().restores,
-        );
+        let cursor_scope = CursorScope {
+            mount_uuid: mount.uuid.clone(),
+            change_count: count,
+            restore_count: storage.barrier().keys_in_use().restores,
+        };
         if self.cursor_scope != cursor_scope {
             *self = Self {
                 cursor_scope,
                 ..Self::default()
             };
         }
+
         let limit = if self.had_conflict {
             1
         } else {
             VALUES_PER_STEP
         };
-        let (mut batch, mut bytes, mut last_key) = (Batch::default(), 0, None);
+        let mut batch = Batch::default();
+        let mut bytes = 0;
+        let mut last_key = None;
         // Each direct value takes an HSM call: a slow HSM must leave time to commit what was read.
         let started_at = Instant::now();
         let budget = deadline.saturating_duration_since(started_at) / 4;
+
         for key in storage
             .keys_after(&mount.folder(), self.last_key.as_deref(), limit)
             .await?
@@ -186,6 +208,7 @@ impl SealWrapConverter {
                 break;
             }
         }
+
         self.had_conflict = false;
         if batch.has_changes() {
             table.require_unchanged(&mut batch);
@@ -196,17 +219,22 @@ impl SealWrapConverter {
                 Ok(_) => {}
                 Err(StorageError::Store(StoreError::CheckFailed)) => {
                     self.had_conflict = true;
-                    return Ok(true);
+                    return Ok(ConversionProgress::MorePending);
                 }
                 Err(error) => return Err(error),
             }
         }
+
         self.last_key = last_key;
-        Ok(self.last_key.is_some())
+        Ok(if self.last_key.is_some() {
+            ConversionProgress::MorePending
+        } else {
+            ConversionProgress::Finished
+        })
     }
 }
 
-/// What has to happen before no value has direct seal wrap, as a clause for operators; `None`: none has, or will get it.
+/// The condition that must be met before no value has direct seal wrap, as a clause for operators. `None` if no value has it or will get it.
 ///
 /// # Errors
 /// The mount table or the settings cannot be read.
@@ -221,18 +249,20 @@ pub async fn direct_wrap_blocker(core: &Core) -> Result<Option<String>, StorageE
     if direct_mount.is_none()
         && wrapped_responses::any_has_direct_wrap(core.storage(), &table).await?
     {
-        let reason = "the wrapped responses with direct seal wrap are converted, unwrapped, revoked or expired";
+        let reason = "the wrapped responses with direct seal wrap are converted, unwrapped, \
+                      revoked or expired";
         return Ok(Some(reason.to_owned()));
     }
     Ok(direct_mount.map(|mount| {
         format!(
-            "the mount with the accessor {} has seal_wrap_mode=envelope and has finished converting",
+            "the mount with the accessor {} has seal_wrap_mode=envelope and has finished \
+             converting",
             mount.accessor
         )
     }))
 }
 
-/// Has `change` change `known`, unless somebody else has meanwhile.
+/// Applies `change` to the mount, unless it no longer equals `expected`.
 async fn update_mount_if_unchanged(
     core: &Core,
     expected: &Mount,

@@ -9,11 +9,11 @@ use crate::{
     storage::{Batch, Storage, StorageError},
 };
 
-/// For a step.
+/// Timeout for committing one step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
-/// What one command ends or removes.
+/// Maximum number of entries that one command revokes or removes.
 pub(super) const BATCH_SIZE: usize = 100;
-/// Steps after which something else has its turn.
+/// Number of steps after which a job yields to the others.
 pub(super) const MAX_STEPS_PER_ROUND: usize = 100;
 
 pub(super) fn step_deadline() -> Instant {
@@ -27,7 +27,7 @@ pub(super) async fn commit_step(storage: &Storage, batch: Batch) -> Result<(), A
     Ok(())
 }
 
-/// A token's entry; `None` too if nobody will ever be able to read it.
+/// Reads a token's entry. Also returns `None` if the entry is permanently unreadable.
 pub(super) async fn read_token_if_intact(
     storage: &Storage,
     id: &str,

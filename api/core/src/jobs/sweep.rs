@@ -1,12 +1,11 @@
-//! The leader's expiry sweep: ends expired tokens and leases, and removes what ended tokens have left.
+//! The leader's expiry sweep: revokes expired tokens and leases, and removes what revoked tokens have left.
 //!
-//! A token is dead on every node from its last moment on, swept or not; this only takes away what is no longer needed.
+//! An expired token is refused on every node from the moment it expires, swept or not. The sweep only removes data that is no longer needed.
 //!
 //! Invariants
-//! - What ends in the same [`EXPIRY_BUCKET_SECS`](crate::token) of time is found together, by its name: nothing else is read, however many tokens there
-//!   are, and a new leader goes on at once.
-//! - Work is done in bounded steps, each of which leaves a note of what is left. A leader that dies in between leaves the rest to the next.
-//! - Nothing keeps the rest from being cleared away: not how much there is, not a damaged entry, not a clock that was wrong for a while.
+//! - Everything that expires in the same [`EXPIRY_BUCKET_SECS`](crate::token) is listed in one bucket, which is found by its name. Nothing else is read, however many tokens there are, and a new leader continues at once.
+//! - Work is done in bounded steps, each of which records what is left. If a leader fails in between, the next one does the rest.
+//! - Nothing blocks the remaining cleanup: not its size, not a damaged entry, not a clock that was wrong for a while.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -30,23 +29,22 @@ use crate::{
     sys::cluster::versions,
 };
 
-/// The first bucket that may not be empty.
+/// The checkpoint: the first bucket that may not be empty.
 const NEXT_BUCKET_PATH: &str = "sys/expiry-next";
-/// Empty buckets after which that is written down, though nothing was found.
+/// Number of empty buckets after which the checkpoint is written even though nothing was found.
 const CHECKPOINT_INTERVAL_BUCKETS: u64 = 3600 / EXPIRY_BUCKET_SECS;
-/// Buckets after which the names of all are listed. A request that was slow, or whose clock was behind, puts its lease into a
-/// bucket that has been swept already.
+/// Number of buckets after which all stored buckets are listed. A request that was slow, or whose clock was behind, puts its lease into a bucket that has been swept already.
 const RESCAN_INTERVAL_BUCKETS: u64 = 600 / EXPIRY_BUCKET_SECS;
 const LEASE_EXPIRATION_METRIC: &str = "vault.expire.lease_expiration";
 
-/// How far the leader is. A new one begins with a new one of these.
+/// The state of the leader's sweep. Each new leader starts with a default one.
 #[derive(Default)]
 pub struct ExpirySweeper {
     expiry: ExpiryScan,
     token_cleanup: TokenCleanup,
-    /// That this version leads is written down.
+    /// Whether this software version has been added to the version history.
     is_version_recorded: bool,
-    /// What goes on beside it.
+    /// The tasks that run concurrently with the sweep.
     workers: LeaderTasks,
     /// Log index of the import's state in the last round; 0: there was no import.
     import_version: u64,
@@ -54,16 +52,17 @@ pub struct ExpirySweeper {
 }
 
 impl ExpirySweeper {
-    /// Sweeps once. Only the leader can; it is to be done every second or so, and when [`Core::wait_for_sweep_request`] returns.
+    /// Runs one round. Only the leader can; it should do so about every second, and when [`Core::wait_for_sweep_request`] returns.
     ///
     /// # Errors
-    /// The rest is done by the next round, whoever leads then.
+    /// After any error the next round does the rest, on whichever node leads then.
     pub async fn sweep(&mut self, core: &Arc<Core>, now_ms: u64) -> Result<(), ApiError> {
         if is_secondary(core.storage()).await? {
-            // Ends its tasks: the primary is in charge of leases and of other systems.
+            // Aborts the tasks: the primary is in charge of leases and of other systems.
             *self = Self::default();
             return Ok(());
         }
+
         let (version, import) = core.mounts().current(core.storage()).await?.import.clone();
         self.import_reminder.update(&import);
         if std::mem::replace(&mut self.import_version, version) != version {
@@ -75,10 +74,11 @@ impl ExpirySweeper {
             self.token_cleanup = TokenCleanup::default();
         }
         if import.is_incomplete() {
-            // Ends its tasks, such as the deletion of a namespace.
+            // Aborts the tasks, such as the deletion of a namespace.
             self.workers = LeaderTasks::default();
             return Ok(());
         }
+
         let mut version_result = Ok(());
         if !self.is_version_recorded {
             version_result = versions::record_leader_version(core, now_ms, step_deadline()).await;
@@ -90,13 +90,13 @@ impl ExpirySweeper {
         version_result.and(expiry_result).and(cleanup_result)
     }
 
-    /// Waits for what was begun: the revocation of leases' secrets, and the engines' regular work. For tests; a server never waits.
+    /// Waits for the running tasks: revocations of leases, and the engines' periodic tasks. For tests; a server never waits.
     pub async fn finish(&mut self) {
         self.workers.join_all().await;
     }
 }
 
-/// A new leader may not have opened the keyring of a demotion yet.
+/// Whether the cluster is a DR secondary. Refreshes the keyring first: a new leader may not have decrypted that of a demotion yet.
 async fn is_secondary(storage: &Storage) -> Result<bool, BarrierError> {
     let barrier = storage.barrier();
     if barrier.dr_role().mode == DrMode::Primary {
@@ -105,19 +105,20 @@ async fn is_secondary(storage: &Storage) -> Result<bool, BarrierError> {
     Ok(barrier.dr_role().is_secondary())
 }
 
-/// How far the leader is with what has expired.
+/// The leader's position in the expiry index.
 #[derive(Default)]
 struct ExpiryScan {
-    /// The first bucket that has not been added to `due`, as far as is known.
+    /// The first bucket that has not been added to `due_buckets`; `None` before the first round.
     next_bucket: Option<u64>,
-    /// Buckets that are over and may not be empty.
+    /// Past buckets that may not be empty.
     due_buckets: BTreeSet<u64>,
-    /// A bucket, and the position in it.
-    position: (u64, FolderCursor),
+    /// The bucket that `cursor` points into.
+    cursor_bucket: u64,
+    cursor: FolderCursor,
 }
 
 impl ExpiryScan {
-    /// Ends what has expired in a bounded number of steps, and requests another round if that was not enough.
+    /// Revokes what has expired in a bounded number of steps, and requests another round if that was not enough.
     async fn run(&mut self, core: &Core, now_ms: u64) -> Result<(), ApiError> {
         let storage = core.storage();
         let current_bucket = now_ms / 1000 / EXPIRY_BUCKET_SECS;
@@ -125,7 +126,7 @@ impl ExpiryScan {
         let checkpoint: Option<u64> = checkpoint
             .and_then(|checkpoint| std::str::from_utf8(&checkpoint.value).ok()?.parse().ok());
         let first_bucket = match self.next_bucket.or(checkpoint) {
-            // The clock was wrong for a while: nobody knows what was passed over.
+            // The clock was wrong for a while, so any bucket may have been skipped.
             Some(first_bucket) if first_bucket > current_bucket => 0,
             // Without a record, no leader has swept yet, and leases may have expired since.
             first_bucket => first_bucket.unwrap_or(0),
@@ -134,24 +135,25 @@ impl ExpiryScan {
             .extend(candidate_buckets(storage, first_bucket, current_bucket).await?);
         self.due_buckets.retain(|bucket| *bucket < current_bucket);
         self.next_bucket = Some(current_bucket);
+
         let mut steps = 0;
         while let Some(&bucket) = self.due_buckets.first() {
             if steps == MAX_STEPS_PER_ROUND {
                 core.request_sweep();
                 break;
             }
-            if self.position.0 != bucket {
-                self.position = (bucket, FolderCursor::default());
+            if self.cursor_bucket != bucket {
+                self.cursor_bucket = bucket;
+                self.cursor = FolderCursor::default();
             }
             let folder = format!(
                 "{EXPIRY_FOLDER}/{}",
                 token::expiry_bucket(bucket * EXPIRY_BUCKET_SECS * 1000)
             );
             let names = self
-                .position
-                .1
-                .remaining_names(storage, &folder, BATCH_SIZE);
-            let names = names.await?;
+                .cursor
+                .remaining_names(storage, &folder, BATCH_SIZE)
+                .await?;
             if names.is_empty() {
                 self.due_buckets.remove(&bucket);
             } else {
@@ -159,6 +161,7 @@ impl ExpiryScan {
                 revoke_expired(core, &folder, &names, now_ms).await?;
             }
         }
+
         let is_recent = |checkpoint: &u64| {
             (0..=CHECKPOINT_INTERVAL_BUCKETS).contains(&current_bucket.wrapping_sub(*checkpoint))
         };
@@ -176,14 +179,14 @@ impl ExpiryScan {
     }
 }
 
-/// Those before `current` that may not be empty. Those before `first` were empty when they were last read.
+/// The buckets before `current` that may not be empty. Those before `first` were empty when they were last read.
 async fn candidate_buckets(
     storage: &Storage,
     first: u64,
     current: u64,
 ) -> Result<BTreeSet<u64>, StorageError> {
     let mut buckets = BTreeSet::new();
-    // Else nobody has swept for long, or the clock has jumped: there are fewer buckets than moments.
+    // A larger gap means that no leader has swept for long, or that the clock has jumped. Listing the stored buckets, below, is then cheaper than probing each.
     if current - first <= 2 * CHECKPOINT_INTERVAL_BUCKETS {
         buckets.extend(first..current);
     }
@@ -204,9 +207,11 @@ async fn revoke_expired(
     now_ms: u64,
 ) -> Result<(), ApiError> {
     let storage = core.storage();
-    let (mut batch, mut had_children) = (Batch::default(), false);
-    // Full paths, which tell the namespace.
+    let mut batch = Batch::default();
+    let mut had_children = false;
+    // Full paths, from which the metric derives the namespace.
     let mut expired_paths = Vec::new();
+
     for name in names {
         batch.delete(format!("{folder}/{name}"));
         if leases::process_expiry_entry(
@@ -221,6 +226,8 @@ async fn revoke_expired(
         {
             continue;
         }
+
+        // The entry is not a lease's, so it is a token's.
         let id = name.strip_prefix('h').unwrap_or(name);
         if let Some(stored_token) = read_token_if_intact(storage, id).await?
             && stored_token.entry.is_expired(now_ms)
@@ -233,10 +240,12 @@ async fn revoke_expired(
             expired_paths.push(stored_token.entry.path);
         }
     }
+
     if had_children {
         effective_policies::bump_version(&mut batch);
     }
     commit_step(storage, batch).await?;
+
     let mounts = core.mounts().cached();
     describe_counter!(
         LEASE_EXPIRATION_METRIC,

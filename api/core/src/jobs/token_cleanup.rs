@@ -1,8 +1,8 @@
 //! Removes what revoked and expired tokens have left: child tokens, leases, and cubbyholes.
 //!
 //! Invariants
-//! - A token's note in [`REVOKED_FOLDER`] is deleted only after one step has read each of its folders from start to end.
-//! - Positions are only in memory. After an error or a change of leader, the next pass over the notes finds all that is left.
+//! - A token's marker in [`REVOKED_FOLDER`] is deleted only after one step has read each of its folders from start to end.
+//! - Positions are only in memory. After an error or a change of leader, the next pass over the markers finds all that is left.
 
 use super::{
     poll::ScanPacer,
@@ -18,20 +18,20 @@ use crate::{
     storage::{Batch, FolderCursor, Layer},
 };
 
-/// Tokens that wait in memory: a batch for each level of the deepest tree. Further ones are found by their notes.
+/// Maximum number of tokens queued in memory: a batch for each level of the deepest tree. Further ones are found by their markers.
 const MAX_PENDING_TOKENS: usize = 256 * BATCH_SIZE;
 
-/// How far the leader is.
+/// The leader's position in the cleanup of revoked tokens.
 #[derive(Default)]
 pub(super) struct TokenCleanup {
-    /// The position of the current pass over the notes.
+    /// The position of the current pass over the markers.
     marker_cursor: FolderCursor,
     pacer: ScanPacer,
     /// A stack, so that a tree is removed depth first and in one pass.
     pending: Vec<RevokedTokenCursor>,
 }
 
-/// A token with a note, and the positions in its folders.
+/// A revoked token that has a marker, and the positions in its folders.
 #[derive(Default)]
 struct RevokedTokenCursor {
     id: String,
@@ -40,12 +40,12 @@ struct RevokedTokenCursor {
     cubbyhole: FolderCursor,
 }
 
-/// One command.
+/// The command that one step builds.
 struct TokenCleanupStep {
     batch: Batch,
-    /// How many more children, leases and secrets it takes.
+    /// How many more children, leases and secrets it can remove.
     budget: usize,
-    /// Tokens that wait once it is committed.
+    /// Unfinished tokens, which are queued again once it is committed.
     requeued: Vec<RevokedTokenCursor>,
     /// The IDs of the tokens that it revokes.
     revoked: Vec<String>,
@@ -112,14 +112,15 @@ impl RevokedTokenCursor {
         }
     }
 
-    /// Removes as much as `step` has room for.
+    /// Removes as many of the token's children, leases and cubbyhole secrets as the budget of `step` allows.
     async fn remove_dependents(
         mut self,
         core: &Core,
         now_ms: u64,
         step: &mut TokenCleanupStep,
     ) -> Result<(), ApiError> {
-        let (storage, id) = (core.storage(), &self.id);
+        let storage = core.storage();
+        let id = &self.id;
         let marker_path = format!("{REVOKED_FOLDER}/{id}");
         let Some(owner) = storage.get(&marker_path, Layer::Barrier).await? else {
             return Ok(());
@@ -127,6 +128,7 @@ impl RevokedTokenCursor {
         let is_from_start = self.children.is_at_start()
             && self.leases.is_at_start()
             && self.cubbyhole.is_at_start();
+
         let children = format!("{CHILDREN_FOLDER}/{id}");
         for child in self
             .children
@@ -140,10 +142,14 @@ impl RevokedTokenCursor {
                 step.revoked.push(child);
             }
         }
+
         if step.budget > 0 {
-            let (budget, batch) = (&mut step.budget, &mut step.batch);
+            let budget = &mut step.budget;
+            let batch = &mut step.batch;
             leases::revoke_by_token(storage, id, &mut self.leases, now_ms, budget, batch).await?;
         }
+
+        // The marker's value is the namespace's path, followed by the name of the token's cubbyhole folder.
         let mounts = core.mounts().current(storage).await?;
         let owner = String::from_utf8_lossy(&owner.value);
         let (namespace, owner) = owner.split_at(owner.rfind('/').map_or(0, |offset| offset + 1));
@@ -161,6 +167,7 @@ impl RevokedTokenCursor {
                 step.batch.delete_stored(secret.to_vec());
             }
         }
+
         if step.budget == 0 {
             step.requeued.push(self);
         } else if is_from_start {

@@ -1,9 +1,8 @@
 //! The leader's background work: revocations and periodic tasks of each mount, and deletion of namespaces.
 //!
 //! Invariants
-//! - Each mount has its own task for its work, and each other system one for what is to be revoked there: one that hangs or fails holds up
-//!   no other. There are at most [`MAX_TASKS`] at a time, and [`MAX_TASKS_PER_TENANT`] of each kind for a top-level namespace.
-//! - What is to be done stands in storage. The tasks end with the leadership, and the next leader begins them anew.
+//! - Each mount has its own periodic task, and each external system its own revocation task, so one that hangs or fails holds up no other. There are at most [`MAX_TASKS`] at a time, and [`MAX_TASKS_PER_TENANT`] of each kind for a top-level namespace.
+//! - The remaining work is in storage. The tasks are aborted when leadership is lost, and the next leader starts them again.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -28,55 +27,54 @@ use crate::{
     storage::MAX_LISTED,
 };
 
-/// The metric of what has ended and is still to be revoked.
+/// The gauge of leases that have ended and whose credentials are not revoked yet.
 const PENDING_REVOCATIONS_METRIC: &str = "strongroom.leases_to_take_back";
 const COUNT_INTERVAL: Duration = Duration::from_secs(10);
-/// Tasks at a time.
+/// Maximum number of concurrent tasks.
 const MAX_TASKS: usize = 64;
-/// Tasks of one kind for a top-level namespace and all below it.
+/// Maximum number of concurrent tasks of one kind for a top-level namespace and all below it.
 const MAX_TASKS_PER_TENANT: usize = 8;
-/// Pause after a system has answered nobody; then twice as long each time, up to [`MAX_BACKOFF`].
+/// First pause after an external system was unavailable. It doubles each time, up to [`MAX_BACKOFF`].
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
-/// For one round of a mount's regular work.
+/// Timeout for one run of a mount's periodic task.
 const PERIODIC_TASK_TIMEOUT: Duration = Duration::from_secs(600);
-/// Between two rounds of deleting a namespace.
+/// Interval between two rounds of deleting a namespace.
 const NAMESPACE_REMOVAL_INTERVAL: Duration = Duration::from_secs(2);
-/// Times that it is decided anew because something of the mount has changed.
+/// Maximum number of attempts of a periodic task that conflicts with other writes to its mount.
 const MAX_CONFLICT_ATTEMPTS: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum LeaderTaskKind {
     Revocation,
     Periodic,
-    /// Of a namespace that is being deleted.
     NamespaceRemoval,
 }
 
-/// How a mount's work stands.
+/// The schedule of one task.
 #[derive(Default)]
 struct LeaderTaskState {
     task: Option<Id>,
-    /// Not before.
+    /// The earliest time of the next run.
     not_before: Option<Instant>,
     backoff: Duration,
 }
 
-/// See the module's description. Dropping it ends all tasks.
+/// Schedules and owns the leader's background tasks. Dropping it aborts them all.
 #[derive(Default)]
 pub(crate) struct LeaderTasks {
     tasks: JoinSet<Result<RevocationOutcome, ApiError>>,
-    /// By the mount's UUID, the queue, or the namespace's id.
+    /// Keyed by kind, and by the mount's UUID, the revocation queue, or the namespace's ID.
     states: HashMap<(LeaderTaskKind, String), LeaderTaskState>,
-    /// Kind and tenant of the tasks that are not the root's.
+    /// Kind and tenant of the running tasks outside the root namespace.
     tenant_by_task: HashMap<Id, (LeaderTaskKind, String)>,
-    /// When it was last counted what is left.
+    /// When the pending revocations were last counted.
     last_counted_at: Option<Instant>,
-    /// Of the queues in which a revocation is due.
+    /// Paces the scan for queues in which a revocation is due.
     due_scan_pacer: ScanPacer,
 }
 
-/// Another node counts from now on.
+/// Resets the gauge, because the next leader reports it from now on.
 impl Drop for LeaderTasks {
     fn drop(&mut self) {
         if self.last_counted_at.is_some() {
@@ -86,27 +84,29 @@ impl Drop for LeaderTasks {
 }
 
 impl LeaderTasks {
-    /// Begins what is to be done now, and takes note of what has ended.
+    /// Collects the tasks that have finished, and starts those that are due.
     pub(crate) async fn schedule(&mut self, core: &Arc<Core>, now_ms: u64) -> Result<(), ApiError> {
         while let Some(joined) = self.tasks.try_join_next_with_id() {
             self.record_completion(joined);
         }
+
         let now = Instant::now();
         let clock = RevocationClock::new(now_ms, None);
         let table = core.mounts().current(core.storage()).await?;
         let is_paused = table.import.1.is_paused();
-        // Both in another order each time, so that it is not always the same who find no place.
-        let mounts: HashMap<_, _> = table
-            .periodic()
-            .filter(|_| !is_paused)
-            .map(|mount| (mount.uuid.as_str(), mount))
-            .collect();
-        let (storage, mut queues) = (core.storage(), HashSet::new());
+        // Hash order makes the order of mounts and queues differ each time, so that the same ones do not always miss a slot.
+        let mut mounts = HashMap::new();
+        if !is_paused {
+            mounts.extend(table.periodic().map(|mount| (mount.uuid.as_str(), mount)));
+        }
+        let storage = core.storage();
+        let mut queues = HashSet::new();
         let is_scanned = !is_paused && self.due_scan_pacer.try_begin(storage.applied());
         if is_scanned {
             queues.extend(self.due_scan_pacer.timed_read(due_queues(storage)).await?);
             self.due_scan_pacer.end(queues.is_empty());
         }
+
         for queue in queues {
             let uuid = queue.split_once('/').map(|(uuid, _)| uuid);
             let mount = uuid.and_then(|uuid| table.find_by_uuid(uuid));
@@ -116,11 +116,13 @@ impl LeaderTasks {
                 tenant,
                 now,
                 |state| {
-                    let (core, is_retry) = (Arc::clone(core), !state.backoff.is_zero());
+                    let core = Arc::clone(core);
+                    let is_retry = !state.backoff.is_zero();
                     async move { revoke_due(&core, &queue, clock, is_retry).await }
                 },
             );
         }
+
         if self
             .last_counted_at
             .is_none_or(|counted_at| counted_at.elapsed() > COUNT_INTERVAL)
@@ -132,6 +134,7 @@ impl LeaderTasks {
             gauge!(PENDING_REVOCATIONS_METRIC)
                 .set(u32::try_from(pending_revocations).unwrap_or(u32::MAX));
         }
+
         for mount in mounts.values().filter(|mount| !mount.tainted) {
             let Some(engine) = mount.engine() else {
                 continue;
@@ -145,6 +148,7 @@ impl LeaderTasks {
                 run_periodic_task(Arc::clone(core), mount.uuid.clone(), clock)
             });
         }
+
         for system in table
             .namespaces
             .values()
@@ -157,7 +161,7 @@ impl LeaderTasks {
             let tenant = system.namespace.tenant();
             let took_last_slot = self.free_slots(LeaderTaskKind::NamespaceRemoval, tenant) == 1;
             self.spawn_if_ready(key, tenant, now, |state| {
-                // It may wait for days for a database, and leaves its place to others meanwhile.
+                // The deletion may wait for days for a database, so it releases its slot between rounds.
                 state.not_before = Some(now + NAMESPACE_REMOVAL_INTERVAL);
                 run_namespace_removal(
                     Arc::clone(core),
@@ -167,7 +171,8 @@ impl LeaderTasks {
                 )
             });
         }
-        // Mounts that are gone, and systems that are well.
+
+        // Forgets idle states, such as those of removed mounts and of healthy systems.
         self.states.retain(|(kind, _), state| {
             !state.is_ready(now) || (*kind == LeaderTaskKind::Revocation && !is_scanned)
         });
@@ -184,7 +189,7 @@ impl LeaderTasks {
         tenant.map_or(free_in_total, |_| free_in_total.min(free_for_tenant))
     }
 
-    /// Begins a task, if it is time for it and there is a place.
+    /// Starts a task if it is due and a slot is free.
     fn spawn_if_ready<F>(
         &mut self,
         key: (LeaderTaskKind, String),
@@ -211,7 +216,7 @@ impl LeaderTasks {
     ) {
         let (id, outcome) = match joined {
             Ok((id, outcome)) => (id, Some(outcome)),
-            // It has panicked; the text went to standard error.
+            // The task has panicked; the message went to standard error.
             Err(error) => (error.id(), None),
         };
         self.tenant_by_task.remove(&id);
@@ -224,14 +229,15 @@ impl LeaderTasks {
             return;
         }
         if let Some(Ok(RevocationOutcome::Revoked | RevocationOutcome::Rejected(_))) = outcome {
-            (state.not_before, state.backoff) = (None, Duration::ZERO);
+            state.not_before = None;
+            state.backoff = Duration::ZERO;
         } else {
             state.backoff = (state.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
             state.not_before = Some(Instant::now() + state.backoff);
         }
     }
 
-    /// Waits for what was begun.
+    /// Waits for all running tasks.
     pub(crate) async fn join_all(&mut self) {
         while let Some(joined) = self.tasks.join_next_with_id().await {
             self.record_completion(joined);
@@ -245,7 +251,7 @@ impl LeaderTaskState {
     }
 }
 
-/// One round of a mount's regular work.
+/// Runs a mount's periodic task once, and commits its changes.
 async fn run_periodic_task(
     core: Arc<Core>,
     uuid: String,
@@ -257,6 +263,7 @@ async fn run_periodic_task(
             let Some(mount) = mounts.find_by_uuid(&uuid).filter(|mount| !mount.tainted) else {
                 break;
             };
+
             let deadline = Instant::now() + PERIODIC_TASK_TIMEOUT;
             let execution = run(
                 &core,
@@ -277,10 +284,11 @@ async fn run_periodic_task(
                 Ok(_) => Ok(()),
                 Err(error) => Err(error),
             };
+
             match result {
                 Err(ApiError::Overtaken) => {}
                 Err(error) => {
-                    // Its text may hold names.
+                    // The error is not logged, because its text may contain names.
                     tracing::warn!(kind = %mount.kind, "a mount's periodic task failed and will be retried");
                     return Err(error);
                 }
@@ -289,6 +297,7 @@ async fn run_periodic_task(
         }
         Ok(RevocationOutcome::Revoked)
     };
+
     match tokio::time::timeout(PERIODIC_TASK_TIMEOUT, task).await {
         Ok(outcome) => outcome,
         Err(_) => Err(ApiError::Unavailable(
@@ -297,7 +306,7 @@ async fn run_periodic_task(
     }
 }
 
-/// One round of deleting a namespace. `is_last`: it took the last place, so others may be waiting for the next sweep.
+/// Runs one round of deleting a namespace. If it `took_last_slot`, other deletions may be waiting, so it requests another sweep.
 async fn run_namespace_removal(
     core: Arc<Core>,
     namespace: Namespace,
@@ -308,7 +317,7 @@ async fn run_namespace_removal(
     if took_last_slot && outcome.is_ok() {
         core.request_sweep();
     }
-    // Others pass by themselves: another leader, another change that came first.
+    // Other errors are transient: a change of leader, or a conflicting change.
     if let Err(ApiError::Internal(details)) = &outcome {
         tracing::warn!(id = namespace.id(), %details, "failed to delete a namespace; it will be retried");
     }

@@ -18,8 +18,15 @@ use crate::{
 /// Stored keys that are listed at once.
 const KEYS_PER_PAGE: usize = 256;
 
-/// What calls for another pass when it changes: the count of restores, the state of an import, and each mount's count of changes.
-type ConversionTrigger = (u64, u64, Vec<(String, u64)>);
+/// The state whose change requires another pass.
+#[derive(PartialEq, Eq)]
+struct ConversionTrigger {
+    restore_count: u64,
+    /// Log index of the import's state.
+    import_version: u64,
+    /// The UUID and the number of seal wrap changes of each mount that has had one.
+    mount_changes: Vec<(String, u64)>,
+}
 
 /// One pass over all cubbyholes.
 #[derive(Default)]
@@ -32,7 +39,7 @@ pub(super) struct WrappedResponsePass {
 }
 
 impl WrappedResponsePass {
-    /// Takes one bounded step; `false`: the pass is complete.
+    /// Takes one bounded step. Returns `false` when the pass is complete.
     pub(super) async fn step(
         &mut self,
         storage: &Storage,
@@ -42,22 +49,30 @@ impl WrappedResponsePass {
         if !wrapped::may_have_seal_wrap(storage) {
             return Ok(false);
         }
-        let changes = table.mounts.values();
-        let changes =
-            changes.filter_map(|candidate| Some((candidate.seal_wrap_changed?.count, candidate)));
-        let changes = changes.map(|(count, mount)| (mount.uuid.clone(), count));
-        let restores = storage.barrier().keys_in_use().restores;
-        let trigger = Some((restores, table.import.0, changes.collect()));
+
+        let mount_changes = table
+            .mounts
+            .values()
+            .filter_map(|mount| Some((mount.seal_wrap_changed?.count, mount)))
+            .map(|(count, mount)| (mount.uuid.clone(), count));
+        let trigger = Some(ConversionTrigger {
+            restore_count: storage.barrier().keys_in_use().restores,
+            import_version: table.import.0,
+            mount_changes: mount_changes.collect(),
+        });
         if self.trigger != trigger {
-            let remaining = cubbyholes(table).map(|mount| mount.uuid.clone()).collect();
-            (self.trigger, self.remaining_cubbyholes, self.last_key) = (trigger, remaining, None);
+            self.trigger = trigger;
+            self.remaining_cubbyholes = cubbyholes(table).map(|mount| mount.uuid.clone()).collect();
+            self.last_key = None;
         }
+
         let started_at = Instant::now();
         let budget = deadline.saturating_duration_since(started_at) / 4;
         while let Some(uuid) = self.remaining_cubbyholes.last() {
             let mut keys = Vec::new();
             if let Some(cubbyhole) = table.find_by_uuid(uuid) {
-                let (folder, after) = (cubbyhole.folder(), self.last_key.as_deref());
+                let folder = cubbyhole.folder();
+                let after = self.last_key.as_deref();
                 keys = storage.keys_after(&folder, after, KEYS_PER_PAGE).await?;
                 for key in &keys {
                     match convert_response(storage, table, cubbyhole, key, deadline).await {
@@ -106,6 +121,7 @@ async fn convert_response(
     {
         return Ok(());
     }
+
     let layer = wrapped::response_layer(storage, mount.data_layer());
     let Some((path, mut entry)) = storage.read_if_in_other_layer(key, layer, false).await? else {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Who sent a request: address and certificates.
+//! The address and the certificates of a request's client.
 
 use std::{
     net::{IpAddr, Ipv6Addr},
@@ -9,21 +9,21 @@ use http::{HeaderName, HeaderValue};
 
 use super::error::ApiError;
 
-/// The client's address, on a request from another node.
+/// The client's address, on a request forwarded by another node.
 pub(crate) static CLIENT_ADDR_HEADER: HeaderName = HeaderName::from_static("x-strongroom-client");
 
-/// Address of a client, an IPv4 one always as such.
+/// The address of a client. An IPv4-mapped IPv6 address is converted to IPv4.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ClientAddr(IpAddr);
 
 impl ClientAddr {
-    /// As a node tells it another.
+    /// The value of [`CLIENT_ADDR_HEADER`].
     pub(crate) fn to_header_value(self) -> Result<HeaderValue, ApiError> {
         let text = self.0.to_string();
         HeaderValue::from_str(&text).map_err(|error| ApiError::Internal(error.to_string()))
     }
 
-    /// The bare address.
+    /// The IP address.
     #[must_use]
     pub fn ip(self) -> IpAddr {
         self.0
@@ -36,10 +36,10 @@ impl From<IpAddr> for ClientAddr {
     }
 }
 
-/// The certificates that a client has shown, in DER, its own first; none: it has shown none.
+/// The certificates that a client has presented, in DER, its own first; empty if it has presented none.
 pub type Certificates = Arc<[Vec<u8>]>;
 
-/// What counts as one client.
+/// The network that counts as one client for limits: an IPv4 address, or an IPv6 /64.
 pub(crate) fn client_network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V4(address) => IpAddr::V4(address),

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - No text holds a secret, a key, a token or a stored value; details of internal failures go to the log only.
-//! - Every variant says what it means in [`http_mapping`]; there is no default.
+//! - Every variant is listed in [`http_mapping`]; there is no default.
 
 use http::{HeaderValue, StatusCode, header};
 use serde_json::json;
@@ -19,7 +19,7 @@ use crate::{
     storage::StorageError,
 };
 
-/// Why a request is not answered with what it asked for.
+/// The error of a request.
 pub type ApiError = strongroom_kit::Failure;
 
 /// Vault's error for a token that is unknown, expired or revoked. Vault Agent and Proxy log in again when they find `invalid token` in a
@@ -34,13 +34,12 @@ pub(crate) fn is_unauthenticated(error: &ApiError) -> bool {
     *error == ApiError::Denied || *error == invalid_token()
 }
 
-/// What HTTP makes of an [`ApiError`].
+/// Maps an [`ApiError`] to HTTP.
 pub(crate) trait HttpErrorMapping {
-    /// The status.
+    /// The HTTP status of the error.
     fn status(&self) -> StatusCode;
 
-    /// The answer a client gets, or a follower. What is our fault is logged here, once; the caller's mistakes are not, nor what a
-    /// follower settles by sending the request again.
+    /// The response for a client or a follower. Server faults are logged here, once. Client errors are not, nor are errors that a follower resolves by retrying.
     fn into_response(self, to_follower: bool) -> HttpResponse;
 }
 
@@ -58,6 +57,7 @@ impl HttpErrorMapping for ApiError {
             }
             ErrorLogLevel::Warn | ErrorLogLevel::None => {}
         }
+
         let mut response = match body {
             ErrorBody::Message => {
                 HttpResponse::json(status, &json!({ "errors": [self.to_string()] }))
@@ -75,7 +75,7 @@ impl HttpErrorMapping for ApiError {
     }
 }
 
-/// Whether another try may succeed without anybody doing anything: a sealed node unseals itself.
+/// Whether a retry may succeed without any intervention: a sealed node unseals itself.
 fn is_retryable(status: StatusCode) -> bool {
     matches!(
         status,
@@ -83,21 +83,21 @@ fn is_retryable(status: StatusCode) -> bool {
     )
 }
 
-/// Whether an error is logged.
+/// The level at which an error is logged.
 enum ErrorLogLevel<'a> {
     None,
     Warn,
     Error(&'a str),
 }
 
-/// What the client reads: `errors` with the error's text, `errors` empty, or nothing.
+/// The response body: `errors` with the error's text, an empty `errors`, or nothing.
 enum ErrorBody {
     Message,
     EmptyErrorList,
     Empty,
 }
 
-/// Status, log level, body, and what a follower that sent the request is told of its outcome.
+/// The status, log level and body of an error, and the value of [`NOT_LEADER`] that tells a forwarding follower the outcome.
 #[rustfmt::skip]
 fn http_mapping(error: &ApiError) -> (StatusCode, ErrorLogLevel<'_>, ErrorBody, Option<&'static str>) {
     use {ApiError as E, StatusCode as S};
@@ -176,7 +176,7 @@ impl From<InitError> for ApiError {
             | InitError::Elsewhere(_)
             | InitError::Undecided(_)
             | InitError::Hsm(_) => Self::Unavailable(error.to_string()),
-            // Init has no secrets to give away yet, and its caller is the operator who must act.
+            // The reason can be returned: there are no secrets yet, and the caller is the operator who must act.
             InitError::Failed(reason) => {
                 tracing::error!(why = %reason, "initialization failed");
                 Self::Unavailable(format!("initialization failed: {reason}"))

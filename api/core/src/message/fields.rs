@@ -5,7 +5,7 @@ use zeroize::Zeroizing;
 
 /// The first value of the header with this lower-case name.
 ///
-/// A request has few headers, and most that are asked for are absent: a scan is quicker than parsing and hashing the name.
+/// A request has few headers, and most lookups are for absent ones, so a scan is faster than parsing and hashing the name.
 pub(crate) fn first_header<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h HeaderValue> {
     headers.get(
         headers
@@ -23,7 +23,7 @@ pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// The token, from Vault's header or a bearer authorisation.
+/// The token from `X-Vault-Token`, or else from `Authorization: Bearer`.
 pub(crate) fn client_token(headers: &HeaderMap) -> Option<Zeroizing<String>> {
     let vault_token = first_header(headers, "x-vault-token")
         .and_then(|value| value.to_str().ok())
@@ -31,10 +31,10 @@ pub(crate) fn client_token(headers: &HeaderMap) -> Option<Zeroizing<String>> {
     let bearer = || {
         let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
         let (scheme, token) = value.split_once(' ')?;
-        scheme
-            .eq_ignore_ascii_case("bearer")
-            .then(|| token.trim())
-            .filter(|token| !token.is_empty())
+        if !scheme.eq_ignore_ascii_case("bearer") {
+            return None;
+        }
+        Some(token.trim()).filter(|token| !token.is_empty())
     };
     vault_token
         .or_else(bearer)

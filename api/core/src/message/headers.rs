@@ -2,15 +2,15 @@
 
 use http::HeaderName;
 
-/// Set on an answer to a follower when the request is not done with: `nothing-done` or `unknown`. Never reaches a client.
+/// Set on a response to a follower if the request did not complete: `nothing-done` or `unknown`. Never reaches a client.
 pub static NOT_LEADER: HeaderName = HeaderName::from_static("x-strongroom-not-leader");
 /// [`CONSISTENCY`] as text.
 pub(crate) const CONSISTENCY_NAME: &str = "x-strongroom-consistency";
-/// Asks for a stale read, and says that an answer is one.
+/// Requests a stale read, and marks its response.
 pub static CONSISTENCY: HeaderName = HeaderName::from_static(CONSISTENCY_NAME);
-/// Log index that a stale answer is at least as new as.
+/// The log index that a stale response is at least as new as.
 pub(crate) static APPLIED_INDEX: HeaderName = HeaderName::from_static("x-strongroom-applied-index");
-/// Cluster and log index that an answer is at least as new as.
+/// The cluster and the log index that a response is at least as new as.
 pub(crate) static VAULT_INDEX: HeaderName = HeaderName::from_static("x-vault-index");
 /// The node does not lead; nothing was written.
 pub(crate) const NOTHING_DONE: &str = "nothing-done";

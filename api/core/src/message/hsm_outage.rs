@@ -1,4 +1,4 @@
-//! Tells a request that failed for want of this node's HSM from other failures with status 503.
+//! Distinguishes a request that failed because this node's HSM is unavailable from other failures with status 503.
 //!
 //! Engines pass errors on as a [`Failure`], which has no variant for that and cannot get one without breaking its
 //! users. So the cause is recorded beside the error, in the task that serves the request. Outside a request nothing is recorded.
@@ -23,7 +23,7 @@ pub(crate) fn scope<F: Future>(request: F) -> impl Future<Output = F::Output> {
     OUTAGE_STATE.scope(HsmOutageState::default(), request)
 }
 
-/// The error for a call that this node's HSM has not served.
+/// Records that a call to this node's HSM has failed, and returns the error for it.
 pub(crate) fn record_failure(reason: String) -> Failure {
     let _ = OUTAGE_STATE.try_with(|state| state.has_failed.set(true));
     Failure::Unavailable(reason)

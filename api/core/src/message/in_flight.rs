@@ -10,11 +10,11 @@ use std::{
 
 use super::label::RequestLabel;
 
-/// By number, in the order in which they came here.
+/// Keyed by a sequence number, so in the order of registration.
 static IN_FLIGHT_REQUESTS: Mutex<BTreeMap<u64, Arc<RequestLabel>>> = Mutex::new(BTreeMap::new());
 static NEXT_NUMBER: AtomicU64 = AtomicU64::new(1);
 
-/// A request that is put down until this is dropped.
+/// Keeps a request registered until it is dropped.
 pub(crate) struct InFlightRequestGuard(u64);
 
 fn lock() -> MutexGuard<'static, BTreeMap<u64, Arc<RequestLabel>>> {
@@ -23,7 +23,7 @@ fn lock() -> MutexGuard<'static, BTreeMap<u64, Arc<RequestLabel>>> {
         .unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Puts a request down.
+/// Registers a request as in flight.
 pub(crate) fn register(request: &Arc<RequestLabel>) -> InFlightRequestGuard {
     let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
     lock().insert(number, Arc::clone(request));
@@ -36,11 +36,10 @@ impl Drop for InFlightRequestGuard {
     }
 }
 
-/// All of them, with their numbers.
+/// All registered requests, with their sequence numbers.
 pub(crate) fn list_requests() -> Vec<(u64, Arc<RequestLabel>)> {
-    let requests = lock();
-    let requests = requests.iter();
-    requests
+    lock()
+        .iter()
         .map(|(number, request)| (*number, Arc::clone(request)))
         .collect()
 }

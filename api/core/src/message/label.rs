@@ -1,4 +1,4 @@
-//! What log lines and `sys/in-flight-req` show of a request.
+//! The details of a request that log lines and `sys/in-flight-req` show.
 
 use std::{
     net::IpAddr,
@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::rate_limit_decision::RateLimitDecision;
 
-/// What others are told of a request: log lines, and who asks what this node is at.
+/// Describes a request for log lines, metrics and `sys/in-flight-req`. All attempts of the request on this node share it.
 pub(crate) struct RequestLabel {
     pub(crate) method: Method,
     /// Never logged: names of secrets are secrets.
@@ -20,18 +20,18 @@ pub(crate) struct RequestLabel {
     pub(crate) started_at: Instant,
     pub(crate) client: OnceLock<IpAddr>,
     pub(crate) id: OnceLock<Uuid>,
-    /// What a quota says of it.
+    /// The decision of the rate limit quota that applies, if any.
     pub(crate) rate_limit: OnceLock<RateLimitDecision>,
-    /// Type of the engine it went to: the mount's path is the user's.
+    /// The type of the request's mount. The mount's path is not logged, because users choose it.
     pub(crate) mount_type: OnceLock<&'static str>,
-    /// Set if this node executes it: whether it is a login.
+    /// Whether the request is a login. Set only if this node executes it.
     pub(crate) is_login: OnceLock<bool>,
-    /// A use of its token was committed for it, in whichever attempt.
+    /// A use of the request's token was committed, in any attempt.
     pub(crate) has_used_token: AtomicBool,
 }
 
 impl RequestLabel {
-    /// Where what is logged about the request is logged in. Made only then: most requests log nothing.
+    /// The span for log lines about the request. Created on demand, because most requests log nothing.
     pub(crate) fn span(&self) -> Span {
         tracing::info_span!(
             "request",

@@ -13,5 +13,5 @@ pub(crate) mod rate_limit_decision;
 pub mod response;
 pub(crate) mod upload;
 
-/// The version that clients see: that of the Vault API that this one is like, which they switch features by, and ours behind it.
+/// The version that clients see: that of the compatible Vault API, by which they enable features, with Strongroom's own as build metadata.
 pub const VERSION: &str = concat!("1.20.0+strongroom.", env!("CARGO_PKG_VERSION"));

@@ -1,6 +1,6 @@
-//! What the path of a request can contain.
+//! Rules for the characters and segments of a request's path.
 
-/// Characters that show nothing, or change how the rest is shown: two names that look alike must be alike.
+/// Whether a character is invisible, or changes how the rest is displayed. Two names that look alike must be equal.
 pub(crate) fn is_unprintable(character: char) -> bool {
     character.is_control()
         || matches!(character,
@@ -8,7 +8,7 @@ pub(crate) fn is_unprintable(character: char) -> bool {
             | '\u{feff}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
 }
 
-/// Why no request can have a path.
+/// Why no request could address a path.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InvalidPathError {
     #[error("must not contain a `.` or `..` segment")]

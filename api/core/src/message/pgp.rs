@@ -1,10 +1,10 @@
-//! PGP keys of operators: what is given out under one can be read by its owner only.
+//! Encrypts secrets, such as key shares, to operators' PGP keys.
 //!
 //! In: a public key as clients send it, and a secret. Out: a PGP message, binary, as `gpg --decrypt` takes it.
 //!
 //! Invariants
-//! - A key that is taken can be encrypted to: that is tried before anything is made for it.
-//! - Revoked and expired keys are refused, and so are parts of a key that its owner has not signed.
+//! - An accepted key is usable for encryption: that is tested before any secret is generated for it.
+//! - Revoked and expired keys are refused, and so are subkeys that the key's owner has not signed.
 
 use bytes::Bytes;
 use pgp::{
@@ -17,14 +17,14 @@ use rand_core::OsRng;
 use strongroom_kit::{Failure, cpu_pool, encoding};
 use zeroize::Zeroizing;
 
-/// Longest text of one key, bytes: room for portraits and many signatures.
+/// Maximum length of one key's text, with room for photos and many signatures.
 const MAX_KEY_TEXT_BYTES: usize = 100 << 10;
 
-/// Somebody's public key.
+/// An operator's validated public key.
 #[derive(Clone)]
 pub(crate) struct PgpKey {
     key: SignedPublicKey,
-    /// Which part of it to encrypt to.
+    /// The primary key or subkey to encrypt to.
     encryption_key: PgpEncryptionKey,
 }
 
@@ -47,7 +47,8 @@ impl PgpKey {
         let text = encoding::trimmed(text);
         if text.starts_with("keybase:") {
             return Err(bad_request(
-                "Keybase names are not supported; provide the base64-encoded public key (gpg --export NAME | base64 -w0)",
+                "Keybase names are not supported; provide the base64-encoded public key \
+                 (gpg --export NAME | base64 -w0)",
             ));
         }
         if text.len() > MAX_KEY_TEXT_BYTES {
@@ -55,6 +56,7 @@ impl PgpKey {
                 "the key is too long; export it without photos and third-party signatures",
             ));
         }
+
         let key = if text.starts_with("-----BEGIN") {
             SignedPublicKey::from_string(text).map(|(key, _headers)| key)
         } else {
@@ -63,6 +65,7 @@ impl PgpKey {
             SignedPublicKey::from_bytes(binary.as_slice())
         };
         let key = key.map_err(|_| bad_request("the data is not a PGP public key"))?;
+
         let now = Timestamp::from_secs(u32::try_from(now_ms / 1000).unwrap_or(u32::MAX));
         let encryption_key = select_encryption_key(&key, now).map_err(bad_request)?;
         let key = Self {
@@ -74,12 +77,12 @@ impl PgpKey {
         Ok(key)
     }
 
-    /// All of `texts`.
+    /// Like [`PgpKey::from_text`], for each of `texts`.
     pub(crate) async fn from_texts(texts: &[String], now_ms: u64) -> Result<Vec<Self>, Failure> {
         cpu_pool::run_each(texts.to_vec(), move |text| Self::parse(&text, now_ms)).await
     }
 
-    /// What the key is known by, in hexadecimal.
+    /// The primary key's fingerprint, in hexadecimal.
     pub(crate) fn fingerprint(&self) -> String {
         self.key.primary_key.fingerprint().to_string()
     }
@@ -87,7 +90,7 @@ impl PgpKey {
     /// Encrypts `secret` so that only the key's owner can read it.
     pub(crate) fn encrypt(&self, secret: &[u8]) -> Result<Vec<u8>, Failure> {
         let secret = Bytes::from_owner(Zeroizing::new(secret.to_vec()));
-        // The older of the two formats: GnuPG reads no other.
+        // The older of the two formats, because GnuPG reads no other.
         let mut message =
             MessageBuilder::from_bytes("", secret).seipd_v1(OsRng, SymmetricKeyAlgorithm::AES256);
         let subkey = match self.encryption_key {
@@ -106,20 +109,22 @@ impl PgpKey {
     }
 }
 
-/// The part of `key` that its owner wants to be written to at `now`.
+/// Selects the newest subkey that is valid for encryption at `now`, or else the primary key.
 fn select_encryption_key(
     key: &SignedPublicKey,
     now: Timestamp,
 ) -> Result<PgpEncryptionKey, &'static str> {
-    let (primary, details) = (&key.primary_key, &key.details);
+    let primary = &key.primary_key;
+    let details = &key.details;
     let is_self_signature = |signature: &&Signature| signature.verify_key(primary).is_ok();
     if details
         .revocation_signatures
         .iter()
-        .any(|s| is_self_signature(&s))
+        .any(|signature| is_self_signature(&signature))
     {
         return Err("the key is revoked");
     }
+
     let user_certifications = details.users.iter().flat_map(|user| {
         let signatures = user.signatures.iter();
         signatures.filter(|signature| {
@@ -131,13 +136,14 @@ fn select_encryption_key(
     let direct_signatures = details.direct_signatures.iter().filter(is_self_signature);
     let Some(newest) = direct_signatures
         .chain(user_certifications)
-        .max_by_key(|s| s.created())
+        .max_by_key(|signature| signature.created())
     else {
         return Err("the key has no valid self-signature");
     };
     if is_expired(newest, primary.created_at(), now) {
         return Err("the key has expired");
     }
+
     let subkeys = key.public_subkeys.iter().enumerate();
     let usable = subkeys.filter(|(_, subkey)| is_for_encryption(key, subkey, now));
     let newest_subkey = usable.max_by_key(|(_, subkey)| subkey.key.created_at());
@@ -149,19 +155,24 @@ fn select_encryption_key(
 }
 
 fn is_for_encryption(key: &SignedPublicKey, subkey: &SignedPublicSubKey, now: Timestamp) -> bool {
-    let (signatures, public_key) = (subkey.signatures.iter(), &subkey.key);
-    let bindings: Vec<_> = signatures
-        .filter(|s| {
-            s.verify_subkey_binding(&key.primary_key, public_key)
+    let public_key = &subkey.key;
+    let bindings: Vec<_> = subkey
+        .signatures
+        .iter()
+        .filter(|signature| {
+            signature
+                .verify_subkey_binding(&key.primary_key, public_key)
                 .is_ok()
         })
         .collect();
     let is_revoked = bindings
         .iter()
-        .any(|s| s.typ() == Some(SignatureType::SubkeyRevocation));
-    let newest = bindings.into_iter().max_by_key(|s| s.created());
-    newest.is_some_and(|s| may_encrypt(s) && !is_expired(s, public_key.created_at(), now))
-        && !is_revoked
+        .any(|binding| binding.typ() == Some(SignatureType::SubkeyRevocation));
+    let newest = bindings.into_iter().max_by_key(|binding| binding.created());
+    let is_usable = newest.is_some_and(|binding| {
+        may_encrypt(binding) && !is_expired(binding, public_key.created_at(), now)
+    });
+    is_usable && !is_revoked
 }
 
 fn may_encrypt(signature: &Signature) -> bool {
@@ -170,7 +181,9 @@ fn may_encrypt(signature: &Signature) -> bool {
 }
 
 fn is_expired(signature: &Signature, created: Timestamp, now: Timestamp) -> bool {
-    let validity_secs = signature.key_expiration_time().map_or(0, |d| d.as_secs());
+    let validity_secs = signature
+        .key_expiration_time()
+        .map_or(0, |validity| validity.as_secs());
     validity_secs != 0 && created.as_secs().saturating_add(validity_secs) <= now.as_secs()
 }
 

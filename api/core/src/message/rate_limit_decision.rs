@@ -5,28 +5,31 @@ use metrics::counter;
 
 use super::{error::ApiError, response::HttpResponse};
 
-/// What a rate says of a request.
+/// The decision of a rate limit quota about a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RateLimitDecision {
     pub(crate) is_rejected: bool,
-    /// Whether clients are told the rest.
+    /// Whether the fields below are sent as `X-Ratelimit-*` headers.
     pub(crate) sends_headers: bool,
     pub(crate) limit: u64,
     pub(crate) remaining: u64,
-    /// Seconds until there are more.
+    /// Seconds until the quota allows more requests.
     pub(crate) reset_secs: u64,
 }
 
 impl RateLimitDecision {
-    /// The answer to a request to `path`, if it is too much.
+    /// The error for a request to `path`, if it is rejected.
     pub(crate) fn to_error(self, path: &str) -> Option<ApiError> {
-        self.is_rejected.then(|| {
-            counter!("strongroom.refused_total", "why" => "rate").increment(1);
-            ApiError::RateLimited(format!("request path {path:?}: rate limit quota exceeded"))
-        })
+        if !self.is_rejected {
+            return None;
+        }
+        counter!("strongroom.refused_total", "why" => "rate").increment(1);
+        Some(ApiError::RateLimited(format!(
+            "request path {path:?}: rate limit quota exceeded"
+        )))
     }
 
-    /// Says in the answer when there are more, and how many are left.
+    /// Adds `Retry-After` to a rejection, and the `X-Ratelimit-*` headers if they are enabled.
     pub(crate) fn set_headers(self, response: &mut HttpResponse) {
         if self.is_rejected {
             response.set_header(header::RETRY_AFTER, self.reset_secs.max(1).into());

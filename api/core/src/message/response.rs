@@ -1,4 +1,4 @@
-//! Answers: Vault's envelope, its variants and its headers.
+//! HTTP responses: Vault's envelope, its variants and its headers.
 
 use std::{
     array,
@@ -25,25 +25,25 @@ use zeroize::Zeroizing;
 pub use crate::compat::http_response::*;
 use crate::ports::{BodyStream, BoxError};
 
-/// Longest body that is remembered with a command, bytes; a longer one leaves only that there was one.
+/// Maximum size of a response that is stored with its command. A longer one is stored as [`TOO_LONG_MARKER`].
 const MAX_RECORDED_RESPONSE_BYTES: usize = 24_000;
-/// Stands for a longer one.
+/// The whole record of a response that is too long to store.
 const TOO_LONG_MARKER: u8 = 0xff;
-/// Set in the first byte of what is remembered, which is a status, if headers follow.
+/// Set in the first byte of a stored response, the high byte of its status, if headers follow.
 const HAS_HEADERS: u8 = 0x80;
-/// Set there too if the body is [`DATA_ONLY_ENVELOPE`]: only what stands between those parts is kept.
+/// Set in the same byte if the body matches [`DATA_ONLY_ENVELOPE`]. Only the request ID and the data are then stored.
 const IS_DATA_ONLY: u8 = 0x40;
-/// The envelope of an answer that has nothing but data: before its request id, between that and the data, behind them.
+/// The envelope of a response that has only data: the parts before the request ID, between that and the data, and after the data.
 const DATA_ONLY_ENVELOPE: [&[u8]; 3] = [
     br#"{"request_id":""#,
     br#"","lease_id":"","renewable":false,"lease_duration":0,"data":"#,
     b",\"wrap_info\":null,\"warnings\":null,\"auth\":null}\n",
 ];
-/// From so many bytes on, copying data costs more than sending a body in parts.
+/// From this size on, copying the data costs more than sending the body in parts.
 const ZERO_COPY_MIN_BYTES: usize = 8 << 10;
 const REQUEST_ID_LEN: usize = uuid::fmt::Hyphenated::LENGTH;
 
-/// A serialisable struct as the object it is in JSON.
+/// Serializes a struct to a JSON object.
 pub(crate) fn to_json_object(value: &impl Serialize) -> Result<Map<String, Value>, ApiError> {
     match serde_json::to_value(value) {
         Ok(Value::Object(map)) => Ok(map),
@@ -53,7 +53,7 @@ pub(crate) fn to_json_object(value: &impl Serialize) -> Result<Map<String, Value
     }
 }
 
-/// Names that the envelope itself uses: what `data` repeats beside it may not stand in their place.
+/// The envelope's own fields. A field of `data` that is repeated at the top level must not replace one of them.
 const ENVELOPE_FIELDS: [&str; 8] = [
     "request_id",
     "lease_id",
@@ -65,32 +65,32 @@ const ENVELOPE_FIELDS: [&str; 8] = [
     "auth",
 ];
 
-/// `wrap_info`: the token that an answer is wrapped in.
+/// The `wrap_info` object, which describes the token of a wrapped response.
 #[derive(Serialize)]
 pub(crate) struct WrapInfo {
     pub(crate) token: Secret,
     pub(crate) accessor: String,
-    /// Seconds.
+    /// The wrapping token's TTL, in seconds.
     pub(crate) ttl: u64,
     pub(crate) creation_time: String,
     pub(crate) creation_path: String,
-    /// Of the token or AppRole secret ID in the wrapped response.
+    /// The accessor of the token or AppRole secret ID in the wrapped response.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) wrapped_accessor: String,
 }
 
-/// A finished answer: status, headers, whole body.
+/// A complete response: status, headers and body.
 #[derive(Debug)]
 pub(crate) struct HttpResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
-    /// Goes out instead of `body`, as it comes.
+    /// If set, it is streamed instead of `body`.
     pub(crate) stream: Option<BodyStream>,
 }
 
 impl HttpResponse {
-    /// No body.
+    /// A response with the default headers and no body.
     pub(crate) fn empty(status: StatusCode) -> Self {
         let mut headers = HeaderMap::new();
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -111,7 +111,7 @@ impl HttpResponse {
         }
     }
 
-    /// A snapshot.
+    /// A response that streams a snapshot file.
     pub(crate) fn snapshot_archive(stream: BodyStream) -> Self {
         let mut response = Self::empty(StatusCode::OK);
         response.set_header(
@@ -126,7 +126,7 @@ impl HttpResponse {
         response
     }
 
-    /// Lines of text that are sent as they come.
+    /// A response that streams lines of text.
     pub(crate) fn text_stream(stream: BodyStream) -> Self {
         let mut response = Self::empty(StatusCode::OK);
         response.set_header(
@@ -137,7 +137,7 @@ impl HttpResponse {
         response
     }
 
-    /// `value` and a newline.
+    /// A response whose body is `value` and a newline.
     pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Self {
         let mut response = Self::empty(status);
         match serde_json::to_vec(value) {
@@ -153,7 +153,7 @@ impl HttpResponse {
         response
     }
 
-    /// What a client gets.
+    /// Renders a handler's response.
     pub(crate) fn from_response(
         response: &kit::Response,
         request_id: &str,
@@ -178,7 +178,7 @@ impl HttpResponse {
         Ok(http_response)
     }
 
-    /// As [`Answer::of`], for an answer that is only sent, not remembered or wrapped: long data are taken out of it instead of copied.
+    /// Like [`Self::from_response`], for a response that is only sent, not stored or wrapped. Large data is moved out of it instead of copied.
     pub(crate) fn from_response_zero_copy(
         response: &mut kit::Response,
         request_id: &str,
@@ -198,7 +198,7 @@ impl HttpResponse {
         Ok(http_response)
     }
 
-    /// Status and headers; `usual` if the answer names no status.
+    /// A response without a body, with the handler's headers and its status or else `default_status`.
     fn from_status_and_headers(
         response: &kit::Response,
         default_status: StatusCode,
@@ -218,7 +218,7 @@ impl HttpResponse {
         Ok(head)
     }
 
-    /// What a client gets whose answer is wrapped.
+    /// Renders the response that is returned in place of a wrapped one.
     pub(crate) fn from_wrap_info(wrap_info: &WrapInfo) -> Result<Self, ApiError> {
         let mut http_response = Self::empty(StatusCode::OK);
         http_response.body =
@@ -226,13 +226,14 @@ impl HttpResponse {
         Ok(http_response)
     }
 
-    /// What is kept of the answer, for a repetition of the request: status, headers that not every answer has, body.
+    /// Encodes the response for storage, so that a retry gets it again: status, non-default headers, body.
     pub(crate) fn to_idempotency_record(&self) -> Zeroizing<Vec<u8>> {
         static DEFAULT_HEADERS: LazyLock<HeaderMap> =
             LazyLock::new(|| HttpResponse::empty(StatusCode::OK).headers);
         let extra_headers = self.headers.iter();
         let extra_headers =
             extra_headers.filter(|(name, value)| DEFAULT_HEADERS.get(*name) != Some(*value));
+
         let mut record = Zeroizing::new(Vec::with_capacity(self.body.len() + 2));
         record.extend_from_slice(&self.status.as_u16().to_be_bytes());
         for (name, value) in extra_headers {
@@ -241,12 +242,13 @@ impl HttpResponse {
             }
         }
         if record.len() > 2 {
-            // An empty line ends them, and this bit says that there are some.
+            // An empty line ends the headers, and this bit marks their presence.
             record.push(b'\n');
             if let Some(first) = record.first_mut() {
                 *first |= HAS_HEADERS;
             }
         }
+
         if record.len() + self.body.len() > MAX_RECORDED_RESPONSE_BYTES {
             return Zeroizing::new(vec![TOO_LONG_MARKER]);
         }
@@ -260,15 +262,16 @@ impl HttpResponse {
         record
     }
 
-    /// The answer that [`Answer::to_idempotency_record`] was made of.
+    /// Decodes a record of [`Self::to_idempotency_record`].
     pub(crate) fn from_idempotency_record(record: &[u8]) -> Result<Self, ApiError> {
-        // Carried out, and nobody knows any more what was answered.
+        // After `TOO_LONG_MARKER`, the request was executed but its response is lost.
         let ([high, low], mut body) = record
             .split_first_chunk::<2>()
             .ok_or(ApiError::OutcomeUnknown)?;
         let status = [high & !(HAS_HEADERS | IS_DATA_ONLY), *low];
         let status = StatusCode::from_u16(u16::from_be_bytes(status));
         let mut response = Self::empty(status.map_err(|_| ApiError::OutcomeUnknown)?);
+
         let mut has_more = high & HAS_HEADERS != 0;
         while has_more {
             let end = body.iter().position(|byte| *byte == b'\n');
@@ -292,6 +295,7 @@ impl HttpResponse {
                 response.headers.append(name, value);
             }
         }
+
         response.body = if high & IS_DATA_ONLY == 0 {
             Bytes::copy_from_slice(body)
         } else {
@@ -319,7 +323,7 @@ impl HttpResponse {
     }
 }
 
-/// Request id and data of a body that is [`DATA_ONLY_ENVELOPE`].
+/// The request ID and the data of a body that matches [`DATA_ONLY_ENVELOPE`].
 fn split_data_only_envelope(body: &[u8]) -> Option<[&[u8]; 2]> {
     let [before, between, after] = DATA_ONLY_ENVELOPE;
     let (id, rest) = body
@@ -328,7 +332,7 @@ fn split_data_only_envelope(body: &[u8]) -> Option<[&[u8]; 2]> {
     Some([id, rest.strip_prefix(between)?.strip_suffix(after)?])
 }
 
-/// Vault's envelope around an answer, written by hand: reading a secret neither parses nor writes it. And where in it the data end.
+/// Encodes Vault's envelope around a response, and returns it with the offset at which the data ends. It is written by hand, so that reading a secret neither parses nor serializes it.
 fn encode_envelope(
     response: &kit::Response,
     request_id: &str,
@@ -346,6 +350,7 @@ fn encode_envelope(
     let warnings = warnings
         .as_ref()
         .map_or(null, |warnings| warnings.as_slice());
+
     let mut body = Vec::with_capacity(
         data.len() + auth.len() + warnings.len() + wrap_info.len() + response.lease_id.len() + 192,
     );
@@ -363,6 +368,7 @@ fn encode_envelope(
             body.push(b',');
         }
     }
+
     let lease_duration = response.lease_duration.to_string();
     let quoted;
     let lease_id: &[u8] = if response.lease_id.is_empty() {
@@ -386,6 +392,7 @@ fn encode_envelope(
     ] {
         body.extend_from_slice(part);
     }
+
     let data_end = body.len();
     for part in [
         br#","wrap_info":"#.as_slice(),
@@ -406,7 +413,7 @@ fn zeroizing_bytes(body: Vec<u8>) -> Bytes {
     Bytes::from_owner(ZeroizingBody(Zeroizing::new(body)))
 }
 
-/// Data on their way to a client; wiped when they are sent.
+/// Data on its way to a client, wiped after it is sent.
 struct ZeroizingBody(ZeroizingVec);
 
 impl AsRef<[u8]> for ZeroizingBody {
@@ -445,12 +452,12 @@ impl Body for ThreePartBody {
     }
 }
 
-/// An answer's body.
+/// The body of a response.
 #[derive(Debug)]
 pub enum HttpResponseBody {
-    /// What most answers are.
+    /// A body that is buffered in memory, as most are.
     Whole(Full<Bytes>),
-    /// As long as it gets.
+    /// A streamed body of any length.
     Stream(BodyStream),
 }
 

@@ -13,7 +13,7 @@ impl UploadBody {
         Self(Arc::new(Mutex::new(Some(body))))
     }
 
-    /// Empty after the first call.
+    /// Takes the body. Later calls return an empty one.
     pub(crate) fn take(&self) -> BodyStream {
         let mut body = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         body.take().unwrap_or_else(BodyStream::empty)

@@ -5,13 +5,13 @@ use zeroize::Zeroizing;
 
 use super::{Precondition, replication::DrRole};
 
-/// Why the barrier did not give a value.
+/// Why a barrier operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BarrierError {
     /// The path cannot be stored (empty segment, too long, control characters).
     #[error("the path is not valid: {0}")]
     Path(&'static str),
-    /// The bytes do not authenticate under their key and path, or are no barrier value at all.
+    /// The bytes do not authenticate under their key and path, or are not a barrier value at all.
     #[error("a stored value is damaged or was moved from another path")]
     Damaged,
     /// The value names a key term that the keyring does not hold.
@@ -23,7 +23,7 @@ pub enum BarrierError {
     /// The cipher refused to encrypt; nothing stored is at fault.
     #[error("encrypting a value failed")]
     EncryptionFailed,
-    /// The HSM is needed and does not answer.
+    /// The HSM is needed and is unavailable.
     #[error("the HSM is not available: {0}")]
     HsmUnavailable(String),
 }
@@ -35,7 +35,7 @@ pub struct FolderChild {
     pub name: String,
     /// Whether the stored key lies deeper, so that the child is a folder.
     pub is_folder: bool,
-    /// Whatever lies below the child, when it is a folder, does not sort after this.
+    /// If the child is a folder, no stored key below it sorts after this one, so a listing can skip to here.
     pub skip_to: Vec<u8>,
 }
 
@@ -48,33 +48,32 @@ pub struct BarrierKeyStatus {
     pub install_time_ms: u64,
     /// Values encrypted under it in the whole cluster, as far as this node knows.
     pub encryptions: u64,
-    /// The same under all keys that there ever were.
+    /// The total number of encryptions under the keys of all terms.
     pub puts: u64,
-    /// For the operator, when it will soon have encrypted as many as it may.
+    /// A warning for the operator if the key is close to its limit of encryptions.
     pub warning: Option<String>,
 }
 
-/// What new values are encrypted by, and since when.
+/// The keys that encrypt new values, and since when.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KeysInUse {
     /// Term of the barrier's key.
     pub term: u32,
-    /// Version of the HSM key that wraps.
+    /// The version of the seal key, which wraps them.
     pub seal_key: u32,
-    /// Whatever was written at a higher log index was encrypted by these keys, or by newer ones.
+    /// The log index since which they are in use: every value written at a higher one was encrypted by these keys, or by newer ones.
     pub since: u64,
-    /// How often a restore has replaced all data, and with them their log indexes.
+    /// The number of restores so far. Each replaces all data, and with it the log indexes.
     pub restores: u64,
 }
 
-/// The software layer: AES-256-GCM bound to the path, names encrypted. Does no I/O and never blocks, but for
-/// [`Barrier::catch_up`].
+/// The software layer: AES-256-GCM bound to the path, names encrypted. Does no I/O and never blocks, except for [`Barrier::catch_up`].
 ///
 /// Paths are `/`-separated, no leading or trailing slash, no empty segment. A folder is a path with no trailing
 /// slash, or `""` for the top.
 #[async_trait]
 pub trait Barrier: Send + Sync + 'static {
-    /// The stored key of `path`: every segment encrypted deterministically.
+    /// Returns the key under which `path` is stored (not an encryption key): every segment encrypted deterministically.
     fn key(&self, path: &str) -> Result<Vec<u8>, BarrierError>;
     /// The prefix shared by the stored keys of everything below `folder`.
     fn prefix(&self, folder: &str) -> Result<Vec<u8>, BarrierError>;
@@ -82,20 +81,19 @@ pub trait Barrier: Send + Sync + 'static {
     fn child(&self, folder: &str, stored_key: &[u8]) -> Result<FolderChild, BarrierError>;
     /// Encrypts `plaintext` for `path`.
     fn encrypt(&self, path: &str, plaintext: &[u8]) -> Result<Vec<u8>, BarrierError>;
-    /// Decrypts what [`Barrier::encrypt`] gave for the same `path`.
+    /// Decrypts what [`Barrier::encrypt`] returned for the same `path`.
     fn decrypt(&self, path: &str, stored: &[u8]) -> Result<Zeroizing<Vec<u8>>, BarrierError>;
-    /// HMAC-SHA256 under a key of the keyring kept for `purpose`; for salting identifiers.
+    /// HMAC-SHA256 under the keyring's key for `purpose`; for salting identifiers.
     fn hmac(&self, purpose: &'static str, data: &[u8]) -> [u8; 32];
     /// Facts about the active key.
     fn status(&self) -> BarrierKeyStatus;
-    /// The path of a stored key, as [`Barrier::key`] gave it; `None`: it has none, being readable without keys.
+    /// The inverse of [`Barrier::key`]. Returns `None` for a stored key that has no path, because it is readable without the keyring.
     fn path(&self, stored_key: &[u8]) -> Result<Option<String>, BarrierError>;
-    /// Term of the key that `ciphertext` says it was encrypted by; `None`: it is no ciphertext of the barrier's.
+    /// The key term in the header of `ciphertext`; `None` if it is not a barrier ciphertext.
     fn term(&self, ciphertext: &[u8]) -> Option<u32>;
-    /// What values are encrypted by from now on.
+    /// The keys that encrypt new values.
     fn keys_in_use(&self) -> KeysInUse;
-    /// What a command must find that writes values encrypted from now on: the keys that they are encrypted by. If others have
-    /// replaced them, it writes nothing and is decided again. So nothing is ever stored under an old key.
+    /// The precondition on the stored keyring for a command that writes values encrypted from now on. If the keys have been replaced, the command writes nothing and the request is executed again. So nothing is ever stored under an old key.
     fn condition(&self) -> Option<(Vec<u8>, Precondition)> {
         None
     }
@@ -104,11 +102,10 @@ pub trait Barrier: Send + Sync + 'static {
     fn dr_role(&self) -> DrRole {
         DrRole::default()
     }
-    /// Returns once this node works by the newest keys in its state; at once if it does. For who meets a value of a term that
-    /// is not known here, or whose command has found other keys.
+    /// Refreshes the keyring: returns once this node uses the newest keys in its state, and at once if it already does. Called after reading a value of an unknown term, or after a command has failed [`Barrier::condition`].
     ///
     /// # Errors
-    /// `HsmUnavailable`: there are newer ones, and they could not be opened within a few seconds.
+    /// `HsmUnavailable` if there are newer keys, and they could not be decrypted within a few seconds.
     async fn catch_up(&self) -> Result<(), BarrierError> {
         Ok(())
     }
