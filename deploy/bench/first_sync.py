@@ -19,7 +19,7 @@ CONNECTIONS = 64
 SAMPLE_SECONDS = 0.2
 TIMEOUT_SECONDS = 3600
 CHECKED_KEYS = 1000
-# `BLOCK_CACHE` in raft/src/disk/rocks.rs. No metric tells how full it is.
+# `BLOCK_CACHE_BYTES` in raft/src/disk/rocks.rs. No metric tells how full it is.
 BLOCK_CACHE_MIB = 8
 LISTENER = 'listener "tcp" {\n'
 OPEN_METRICS = "  telemetry {\n    unauthenticated_metrics_access = true\n  }\n"
