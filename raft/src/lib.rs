@@ -18,6 +18,7 @@
     )
 )]
 
+mod compat;
 mod disk;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
@@ -33,6 +34,9 @@ mod types;
 mod writes;
 
 pub use self::disk::offline::OfflineState;
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::root::*;
 #[cfg(feature = "simulation")]
 pub use crate::process::simulated;
 pub use crate::{

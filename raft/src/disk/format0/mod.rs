@@ -19,6 +19,9 @@ use std::{
 
 use self::directory::Format0Directory;
 pub(super) use self::{directory::newest_snapshot, replay::ReplayedChanges};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use crate::compat::format0::*;
 use crate::{
     disk::{identity::RaftIdentity, keys::LOG_DIR},
     types::error::OpenError,
