@@ -32,7 +32,7 @@ use crate::{
         IS_SIMULATED, now_ms,
         runtime::{Instant, random},
     },
-    types::age,
+    types::{age, error::error_chain},
 };
 
 /// Maximum bytes of log kept for lagging members.
@@ -227,7 +227,10 @@ impl CompactionTask {
         self.purge().await;
         let has_free_space = self.vitals.free_space() == FreeSpace::Sufficient;
         if let Err(error) = self.log.reclaim(has_free_space).await {
-            tracing::warn!(%error, "failed to reclaim the disk space of purged log entries");
+            tracing::warn!(
+                error = %error_chain(&error),
+                "failed to reclaim the disk space of purged log entries"
+            );
         }
 
         // A flush that finds the disk full stops the state. RocksDB's threads are not simulated.
@@ -252,7 +255,7 @@ impl CompactionTask {
             Ok(memtable_bytes)
         });
         let memtable_bytes = flushed.await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "flushing the state after a load failed");
+            tracing::warn!(error = %error_chain(&error), "flushing the state after a load failed");
             0
         });
         if is_quiet(previous_bytes, memtable_bytes) {
@@ -344,7 +347,7 @@ impl CompactionTask {
                 self.no_snapshot_before = started + SNAPSHOT_RETRY_DELAY;
                 self.next_threshold_check = self.next_threshold_check.min(self.no_snapshot_before);
                 tracing::warn!(
-                    %error,
+                    error = %error_chain(&error),
                     "taking a snapshot failed; the log grows until a snapshot succeeds"
                 );
             }

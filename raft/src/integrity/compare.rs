@@ -16,12 +16,14 @@ use super::{
 };
 use crate::{
     net::{
-        CheckReply, CheckVerdict, PeerCall, PeerReply, PollCheckCall, StartCheckCall, UNKNOWN_CALL,
+        CheckReply, CheckVerdict, PeerCall, PeerCallError, PeerReply, PollCheckCall,
+        StartCheckCall, UNKNOWN_CALL,
     },
     process::{
         lock,
         runtime::{Instant, random},
     },
+    types::error::error_chain,
 };
 
 /// Election timeouts for which a member may fail to respond to polls.
@@ -30,6 +32,15 @@ const UNRESPONSIVE_ELECTION_TIMEOUTS: u32 = 5;
 const PERIODIC_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// A periodic comparison that this node could not take part in is retried after this delay, or after the interval if that is shorter.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
+
+/// Why a member did not respond to a call of a verification.
+#[derive(Debug, thiserror::Error)]
+enum MemberCallError {
+    #[error("this node has no cluster network")]
+    NoNetwork,
+    #[error("it is unreachable")]
+    Unreachable(#[source] PeerCallError),
+}
 
 /// One member in a verification.
 struct VerificationParticipant {
@@ -202,7 +213,8 @@ impl IntegrityMonitor {
                 VerifyStatus::Unsupported,
                 "its version cannot verify its data; upgrade it".to_owned(),
             ),
-            Ok(PeerReply::Failed(reason)) | Err(reason) => (VerifyStatus::Incomplete, reason),
+            Ok(PeerReply::Failed(reason)) => (VerifyStatus::Incomplete, reason),
+            Err(error) => (VerifyStatus::Incomplete, error_chain(&error)),
             Ok(_) => (VerifyStatus::Incomplete, "unexpected response".to_owned()),
         };
         member.set_status(ParticipantPhase::Excluded, status, detail);
@@ -233,7 +245,8 @@ impl IntegrityMonitor {
             {
                 return;
             }
-            Ok(PeerReply::Failed(reason)) | Err(reason) => reason,
+            Ok(PeerReply::Failed(reason)) => reason,
+            Err(error) => error_chain(&error),
             Ok(_) => "unexpected response".to_owned(),
         };
 
@@ -248,13 +261,17 @@ impl IntegrityMonitor {
         if let Err(error) = self.poll_member(id, verdict).await {
             tracing::warn!(
                 node = id,
-                %error,
+                error = %error_chain(&error),
                 "a member did not receive the result of a digest comparison"
             );
         }
     }
 
-    async fn poll_member(&self, id: u64, poll: &PollCheckCall) -> Result<PeerReply, String> {
+    async fn poll_member(
+        &self,
+        id: u64,
+        poll: &PollCheckCall,
+    ) -> Result<PeerReply, MemberCallError> {
         if id == self.cluster.raft_id {
             return Ok(self.poll_check(poll.clone()));
         }
@@ -262,11 +279,11 @@ impl IntegrityMonitor {
             .await
     }
 
-    async fn call_member(&self, id: u64, call: PeerCall) -> Result<PeerReply, String> {
+    async fn call_member(&self, id: u64, call: PeerCall) -> Result<PeerReply, MemberCallError> {
         let links = self.cluster.links.as_ref();
-        let link = links.ok_or("this node has no cluster network")?.control(id);
+        let link = links.ok_or(MemberCallError::NoNetwork)?.control(id);
         let reply = link.call(call, self.election_timeouts(2)).await;
-        reply.map_err(|error| format!("it is unreachable: {error}"))
+        reply.map_err(MemberCallError::Unreachable)
     }
 }
 

@@ -34,7 +34,7 @@ use crate::{
     types::{
         command::{Applied, Command},
         damage::{Damage, is_damage_detection_enabled},
-        error::ProposeError,
+        error::{ProposeError, error_chain},
     },
     writes::CommandProposer,
 };
@@ -149,7 +149,7 @@ impl IntegrityMonitor {
         let state = Arc::clone(&self.state);
         if let Err(error) = run_blocking_io(move || state.record_damage()).await {
             tracing::warn!(
-                %error,
+                error = %error_chain(&error),
                 "failed to record the damage; after a restart it must be detected again"
             );
         }

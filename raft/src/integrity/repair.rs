@@ -15,7 +15,7 @@ use crate::{
     },
     health::fetch_health,
     process::lock,
-    types::damage::DamageKind,
+    types::{damage::DamageKind, error::error_chain},
 };
 
 /// Longest pause between two failed attempts.
@@ -29,10 +29,22 @@ const STEP_ELECTION_TIMEOUTS: u32 = 10;
 const FIRST_RECHECK_ELECTION_TIMEOUTS: u32 = 5;
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(3600);
 
+/// Why damage was not repaired.
+#[derive(Debug, thiserror::Error)]
 enum RepairError {
-    /// No healthy member is available, so nothing was tried.
+    /// Nothing was tried, so the retry needs no backoff.
+    #[error("no other member is reachable, healthy and of a version that can send its state")]
     NoSource,
-    Failed(io::Error),
+    /// Copying the state from member `node` failed.
+    #[error("node {node}")]
+    Copy {
+        node: u64,
+        #[source]
+        source: io::Error,
+    },
+    /// Rebuilding the snapshot or purging the log failed.
+    #[error(transparent)]
+    Local(io::Error),
 }
 
 impl IntegrityMonitor {
@@ -57,25 +69,24 @@ impl IntegrityMonitor {
             let repaired = match kind {
                 DamageKind::State | DamageKind::Diverged => self.repair_state(kind).await,
                 DamageKind::Snapshot | DamageKind::Log => {
-                    self.repair_locally().await.map_err(RepairError::Failed)
+                    self.repair_locally().await.map_err(RepairError::Local)
                 }
             };
 
-            let (reason, wait) = match repaired {
-                Ok(()) => (String::new(), initial_delay),
-                Err(RepairError::NoSource) => {
-                    let reason = "no other member is reachable, healthy and of a version that can \
-                                  send its state";
-                    (reason.to_owned(), self.election_timeouts(1))
-                }
-                Err(RepairError::Failed(error)) => {
+            let wait = match &repaired {
+                Ok(()) => initial_delay,
+                Err(RepairError::NoSource) => self.election_timeouts(1),
+                Err(RepairError::Copy { .. } | RepairError::Local(_)) => {
                     lock(&self.stats).repair_failures += 1;
                     delay = (delay * 2).min(MAX_RETRY_DELAY);
-                    (error.to_string(), delay)
+                    delay
                 }
             };
 
-            if !reason.is_empty() && reason != last_logged {
+            // A failure that repeats is logged once.
+            if let Err(reason) = repaired.map_err(|error| error_chain(&error))
+                && reason != last_logged
+            {
                 tracing::error!("the damage cannot be repaired now; retrying: {reason}");
                 last_logged = reason;
             }
@@ -118,14 +129,17 @@ impl IntegrityMonitor {
             let repaired = self.snapshot_receiver.repair_from(source).await;
             let machine = StateMachine::new(Arc::clone(&self.state), self.cluster.log.clone());
             if let Err(error) = machine.tolerating_damage().catch_up().await {
-                self.tasks.fail(format!("applying the log failed: {error}"));
+                self.tasks
+                    .fail(format!("applying the log failed: {}", error_chain(&error)));
             }
 
             match repaired {
                 Ok(()) => return Ok(()),
                 Err(error) => {
-                    failure =
-                        RepairError::Failed(io::Error::other(format!("node {source}: {error}")));
+                    failure = RepairError::Copy {
+                        node: source,
+                        source: error,
+                    }
                 }
             }
         }
@@ -244,7 +258,10 @@ impl IntegrityMonitor {
                 Ok(AfterClear::Restart) => self.tasks.fail(
                     "a read error has interrupted applying the log; restart the node".to_owned(),
                 ),
-                Err(error) => tracing::warn!(%error, "failed to remove the damage record"),
+                Err(error) => {
+                    let error = error_chain(&error);
+                    tracing::warn!(%error, "failed to remove the damage record");
+                }
             }
         }
     }

@@ -12,7 +12,10 @@ use crate::{
         lock, now_ms,
         runtime::{Instant, random},
     },
-    types::damage::{Damage, DamageKind, damage_reason},
+    types::{
+        damage::{Damage, DamageKind, damage_reason},
+        error::error_chain,
+    },
 };
 
 /// The first periodic run begins after 50 to 100 % of this delay: a node may never run for a whole interval, and its files may have changed while it was stopped.
@@ -71,7 +74,9 @@ impl IntegrityMonitor {
                 Ok(ScrubReport { bytes, damage }) => {
                     tracing::info!(bytes, damaged = damage.is_some(), "scrub finished");
                 }
-                Err(error) => tracing::warn!(%error, "the scrub did not finish"),
+                Err(error) => {
+                    tracing::warn!(error = %error_chain(&error), "the scrub did not finish")
+                }
             }
             last_run = Some(Instant::now());
         }

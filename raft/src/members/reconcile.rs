@@ -25,7 +25,10 @@ use crate::{
     },
     net::role::RaftRole,
     process::runtime::Instant,
-    types::{LogId, PeerInfo, TypeConfig, error::MembershipError},
+    types::{
+        LogId, PeerInfo, TypeConfig,
+        error::{MembershipError, TransferError, error_chain},
+    },
 };
 
 /// How often autopilot polls the cluster and changes it. `None` means several times a second, so that a node that is ready does not wait.
@@ -37,13 +40,24 @@ pub struct AutopilotIntervals {
     pub reconcile: Option<Duration>,
 }
 
+/// Why an action of autopilot failed. It is planned again at the next poll.
+#[derive(Debug, thiserror::Error)]
+enum AutopilotActionError {
+    #[error("a membership change failed")]
+    Membership(#[source] MembershipError),
+    #[error("leadership transfer failed")]
+    Transfer(#[source] TransferError),
+    #[error("node {0} is the preferred leader, but its disk is nearly full")]
+    PreferredLeaderDiskFull(u64),
+}
+
 /// The autopilot loop: plans and executes one action per poll, until cancelled.
 pub(crate) async fn run(
     members: MembershipManager,
     role: watch::Receiver<RaftRole>,
     intervals: AutopilotIntervals,
 ) {
-    let mut last_reason = String::new();
+    let mut last_failure = None;
     let mut last_change: Option<Instant> = None;
     loop {
         let interval = intervals
@@ -65,15 +79,15 @@ pub(crate) async fn run(
         }
 
         last_change = Some(Instant::now());
-        let reason = match execute_action(&members, &role, action, membership_log_id).await {
-            Ok(()) => String::new(),
-            Err(reason) => reason,
-        };
+        let result = execute_action(&members, &role, action, membership_log_id).await;
+        let failure = result.err().map(|error| error_chain(&error));
         // A failure that repeats is logged once.
-        if reason != last_reason && !reason.is_empty() {
+        if let Some(reason) = &failure
+            && failure != last_failure
+        {
             tracing::warn!("{reason}");
         }
-        last_reason = reason;
+        last_failure = failure;
     }
 }
 
@@ -105,7 +119,7 @@ async fn execute_action(
     role: &watch::Receiver<RaftRole>,
     action: AutopilotAction,
     membership_log_id: Option<LogId>,
-) -> Result<(), String> {
+) -> Result<(), AutopilotActionError> {
     if let AutopilotAction::Transfer(to) = action {
         return transfer_to_preferred_leader(members, role, to).await;
     }
@@ -113,7 +127,7 @@ async fn execute_action(
     let MembershipChange { change, retain } = to_membership_change(action);
     change_membership_with_timeout(members, change, retain, membership_log_id)
         .await
-        .map_err(|error| format!("a membership change failed: {error}"))
+        .map_err(AutopilotActionError::Membership)
 }
 
 /// Autopilot's own leadership transfer, skipped if the preferred leader is stopping, damaged or short of disk space.
@@ -121,7 +135,7 @@ async fn transfer_to_preferred_leader(
     members: &MembershipManager,
     role: &watch::Receiver<RaftRole>,
     to: u64,
-) -> Result<(), String> {
+) -> Result<(), AutopilotActionError> {
     let health = fetch_health(&members.cluster, to, members.cluster.timing.heartbeat * 2).await;
     if health.is_some_and(|health| health.stopping || health.damaged) {
         members.tracker.record_transfer(false);
@@ -129,9 +143,7 @@ async fn transfer_to_preferred_leader(
     }
     if health.is_some_and(|health| health.free_space != FreeSpace::Sufficient) {
         members.tracker.record_transfer(false);
-        return Err(format!(
-            "node {to} is the preferred leader, but its disk is nearly full"
-        ));
+        return Err(AutopilotActionError::PreferredLeaderDiskFull(to));
     }
 
     tracing::info!(to, "another node is the preferred leader");
@@ -147,7 +159,7 @@ async fn transfer_to_preferred_leader(
     .await;
     result.map_err(|error| {
         members.tracker.record_transfer(false);
-        format!("leadership transfer failed: {error}")
+        AutopilotActionError::Transfer(error)
     })
 }
 

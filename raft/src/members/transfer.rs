@@ -19,7 +19,7 @@ use crate::{
     },
     net::{PeerCall, role::RaftRole},
     process::runtime::Instant,
-    types::error::TransferError,
+    types::error::{TransferError, error_chain},
 };
 
 /// Transfers leadership and waits until another node is the leader.
@@ -101,7 +101,7 @@ async fn notify_chosen_leader(members: &MembershipManager, view: &AutopilotView,
         .await;
     if let Err(error) = result {
         tracing::warn!(
-            %error,
+            error = %error_chain(&error),
             "failed to notify the next leader that it was chosen; it may transfer leadership back"
         );
     }

@@ -32,6 +32,7 @@ use crate::{
         role::{RaftRole, dial_leader},
     },
     process::{IdMap, lock},
+    types::error::{DialError, error_chain},
 };
 
 /// Maximum number of calls to one member that are queued, and that are in flight.
@@ -42,8 +43,9 @@ const MAX_WRITE_BYTES: usize = 1 << 20;
 /// Why a call got no response. The peer may have executed it, unless the variant says otherwise.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerCallError {
-    #[error("no connection: {0}")]
-    Unreachable(String),
+    /// The call was not sent. All calls that waited for the connection share the cause.
+    #[error("no connection")]
+    Unreachable(#[source] Arc<DialError>),
     #[error("too many calls are waiting for this node; the call was not sent")]
     Busy,
     #[error("the call timed out")]
@@ -160,10 +162,11 @@ impl ControlConnection {
                 if !std::mem::replace(&mut *lock(&self.is_down), true) {
                     tracing::warn!(node = self.id, "no connection to a member: {reason}");
                 }
+                let error = Arc::new(error);
                 calls.close();
                 while let Some((_, tx)) = calls.recv().await {
                     // The caller may have given up waiting.
-                    drop(tx.send(Err(PeerCallError::Unreachable(reason.clone()))));
+                    drop(tx.send(Err(PeerCallError::Unreachable(Arc::clone(&error)))));
                 }
                 return;
             }
@@ -268,17 +271,6 @@ fn decode_reply(frame: Frame) -> io::Result<(u64, PeerReply)> {
     Ok((frame.seq, reply))
 }
 
-/// Formats an error and its causes on one line.
-pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text = format!("{text}: {cause}");
-        source = cause.source();
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::io::DuplexStream;
@@ -288,7 +280,6 @@ mod tests {
     use crate::{
         disk::identity::RaftIdentity,
         net::{PeerDirectory, ProposeCall, frame::FrameCodec},
-        types::error::DialError,
     };
 
     const SILENCE: Duration = Duration::from_secs(1);

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     append::AckedIndex,
-    control::{ControlLink, error_chain},
+    control::ControlLink,
     peer::{Dialer, PeerDirectory},
     role::RaftRole,
     wire::ConnectionPurpose,
@@ -22,7 +22,7 @@ use super::{
 use crate::{
     disk::state::snapshot::{SnapshotCounters, increment},
     process::{IdMap, lock},
-    types::Vote,
+    types::{Vote, error::error_chain},
 };
 
 /// Connections to every member, shared by openraft's clients and by this crate's own calls.

@@ -29,7 +29,7 @@ pub(crate) use self::{
     links::PeerLinks,
     network::PeerClientFactory,
     peer::{Dialer, PeerDirectory, TcpProbeResult},
-    recovery::{RecoveryPort, members_digest},
+    recovery::{InquiryError, RecoveryPort, members_digest},
     server::{ClusterPortHandler, ClusterPortServer},
     snapshot::SnapshotReceiver,
     wire::PeerRecoveryReport,

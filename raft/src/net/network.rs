@@ -26,14 +26,16 @@ use openraft::{
 
 use super::{
     append::{AppendChannel, AppendClientSession, ROLLED_BACK_MESSAGE},
-    control::{PeerCallError, error_chain},
+    control::PeerCallError,
     links::PeerLinks,
     snapshot::{SnapshotSendError, send},
     wire::{AppendCall, ConnectionPurpose, PeerCall, PeerReply, TransferResult},
 };
 use crate::{
     disk::{log::LogStore, state::SnapshotDir},
-    types::{AppendRequest, AppendResult, PeerInfo, RpcError, TypeConfig, Vote},
+    types::{
+        AppendRequest, AppendResult, PeerInfo, RpcError, TypeConfig, Vote, error::error_chain,
+    },
 };
 
 /// Creates clients for openraft. Holds `None` on a node without a network, which has no other members either.
@@ -101,7 +103,7 @@ impl RaftPeerClient {
                 timeout: rpc_timeout,
             })),
             Err(error @ PeerCallError::Unreachable(_)) => {
-                Err(unreachable_error(&error.to_string()))
+                Err(unreachable_error(&error_chain(&error)))
             }
             Err(error @ (PeerCallError::Busy | PeerCallError::ConnectionLost)) => {
                 Err(network_error(&error.to_string()))
@@ -129,7 +131,7 @@ impl RaftPeerClient {
                 Err(unreachable_error(ROLLED_BACK_MESSAGE))
             }
             Ok(result) => Ok(result),
-            Err(reason) => Err(network_error(&reason)),
+            Err(error) => Err(network_error(&error.to_string())),
         }
     }
 }
@@ -302,7 +304,9 @@ impl NetSnapshot<TypeConfig> for RaftPeerClient {
         send_guard.record_result(&sent);
         match sent {
             Ok(vote) => Ok(SnapshotResponse { vote }),
-            Err(SnapshotSendError::Unreachable(reason)) => Err(unreachable_error(&reason).into()),
+            Err(SnapshotSendError::Blocked(obstacle)) => {
+                Err(unreachable_error(&error_chain(&obstacle)).into())
+            }
             Err(SnapshotSendError::Io(error)) => Err(network_error(&error.to_string()).into()),
         }
     }

@@ -16,7 +16,6 @@ use tokio_util::codec::Framed;
 
 use super::{
     cluster::ClusterHandle,
-    control::error_chain,
     error::PeerError,
     frame::{FrameCodec, FrameKind},
     handshakes::{HandshakeLimiter, HandshakePermit},
@@ -30,6 +29,7 @@ use crate::{
     types::{
         PeerInfo,
         epoch::Epoch,
+        error::DialError,
         proto::{log_id_from_proto, log_id_to_proto},
     },
 };
@@ -80,6 +80,17 @@ pub(super) async fn running_report(
     })
 }
 
+/// Why a node listed in `peers.json` gave no report.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum InquiryError {
+    #[error("no member in this node's log has that node_id")]
+    NotMember,
+    #[error(transparent)]
+    Dial(#[from] DialError),
+    #[error("it runs a version that does not support peers.json")]
+    Unsupported,
+}
+
 /// This node's side of the exchange of recovery reports.
 pub(crate) struct RecoveryPort<'a> {
     pub(crate) identity: &'a RaftIdentity,
@@ -91,13 +102,13 @@ pub(crate) struct RecoveryPort<'a> {
 }
 
 impl RecoveryPort<'_> {
-    /// Fetches the report of node `id` at `address`. The error is for the operator.
+    /// Fetches the report of node `id` at `address`.
     pub(crate) async fn fetch_report(
         &self,
         id: u64,
         address: &str,
         own_report: &PeerRecoveryReport,
-    ) -> Result<PeerRecoveryReport, String> {
+    ) -> Result<PeerRecoveryReport, InquiryError> {
         let directory = Arc::<PeerDirectory>::default();
         let info = PeerInfo {
             cluster_addr: address.to_owned(),
@@ -113,10 +124,8 @@ impl RecoveryPort<'_> {
             committed: own_report.committed,
             ..new_hello(&identity.cluster_id, identity.raft_id, id)
         };
-        let handshake = dialer.handshake(id, &inquiry).await;
-        let (_, welcome) = handshake.map_err(|error| error_chain(&error))?;
-        let unsupported = "it runs a version that does not support peers.json";
-        welcome.report.ok_or_else(|| unsupported.to_owned())
+        let (_, welcome) = dialer.handshake(id, &inquiry).await?;
+        welcome.report.ok_or(InquiryError::Unsupported)
     }
 
     /// Responds to inquiries with `report` until a running node connects whose epoch satisfies `accepts_epoch`. Returns that node's Raft ID and epoch.

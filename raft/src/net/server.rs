@@ -17,7 +17,10 @@ use std::{
 };
 
 use futures_util::{FutureExt, Stream, StreamExt, stream, stream::FuturesUnordered};
-use openraft::raft::{AppendEntriesResponse, StreamAppendError, TransferLeaderRequest};
+use openraft::{
+    errors::RaftError,
+    raft::{AppendEntriesResponse, StreamAppendError, TransferLeaderRequest},
+};
 use prost::Message;
 use tokio::{
     sync::{Semaphore, mpsc},
@@ -49,7 +52,10 @@ use crate::{
         runtime::{Instant, TcpListener, TcpStream},
         tasks::TaskSupervisor,
     },
-    types::{AppendRequest, AppendResult, TypeConfig, epoch::Epoch},
+    types::{
+        AppendRequest, AppendResult, Fatal, TypeConfig, epoch::Epoch, error::error_chain,
+        proto::ProtoError,
+    },
 };
 
 /// Maximum number of authenticated connections.
@@ -141,6 +147,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                         if let Err(error) =
                             Box::pin(server.handle_connection(tcp, permit, &connections)).await
                         {
+                            let error = error_chain(&error);
                             tracing::debug!(%error, "a connection on the cluster port closed");
                         }
                     });
@@ -280,8 +287,8 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
             Some(rejection) => rejection,
             None => match self.validate_hello(&hello, from) {
                 Ok(purpose) => return Ok(Some(purpose)),
-                Err(reason) => Rejection {
-                    reason,
+                Err(error) => Rejection {
+                    reason: error.to_string(),
                     is_removed: self.is_known_removed(from),
                 },
             },
@@ -351,36 +358,28 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         }
     }
 
-    fn validate_hello(&self, hello: &Hello, from: u64) -> Result<ConnectionPurpose, String> {
+    fn validate_hello(&self, hello: &Hello, from: u64) -> Result<ConnectionPurpose, HelloError> {
         let identity = &self.identity;
         if hello.protocol != PROTOCOL {
-            return Err(format!(
-                "protocol {} is not supported; this node uses protocol {PROTOCOL}",
-                hello.protocol
-            ));
+            return Err(HelloError::UnsupportedProtocol(hello.protocol));
         }
         if hello.cluster_id != identity.cluster_id {
-            return Err("this node belongs to another cluster".to_owned());
+            return Err(HelloError::OtherCluster);
         }
         if hello.from != from {
-            return Err(format!("the certificate belongs to node {from}"));
+            return Err(HelloError::WrongSender { certified_id: from });
         }
         if hello.to != identity.raft_id {
-            return Err(format!("this is node {}", identity.raft_id));
+            return Err(HelloError::WrongRecipient {
+                own_id: identity.raft_id,
+            });
         }
 
         if self.is_known_removed(from) {
-            return Err(format!(
-                "node {from} is not a member of the cluster: it was removed or replaced, and must \
-                 rejoin with an empty data directory"
-            ));
+            return Err(HelloError::Removed(from));
         }
-        ConnectionPurpose::from_u32(hello.purpose).ok_or_else(|| {
-            format!(
-                "connection purpose {} is not supported by this node",
-                hello.purpose
-            )
-        })
+        ConnectionPurpose::from_u32(hello.purpose)
+            .ok_or(HelloError::UnsupportedPurpose(hello.purpose))
     }
 
     async fn serve_append(&self, mut connection: PeerConnection) -> io::Result<()> {
@@ -404,7 +403,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                 (seq, result) = next_result(&mut session) => {
                     let (reply, should_continue) = match &result {
                         Some(Ok(result)) => (AppendReply::from(result), result.is_ok()),
-                        Some(Err(reason)) => (AppendReply::failed(reason.clone()), false),
+                        Some(Err(fatal)) => (AppendReply::failed(fatal.to_string()), false),
                         None => (AppendReply::failed("the stream ended".to_owned()), false),
                     };
                     if !should_continue {
@@ -457,52 +456,49 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
     }
 
     async fn handle_call(&self, call: Option<PeerCall>, from: u64) -> PeerReply {
-        let outcome = match call {
-            None => Err(UNKNOWN_CALL.to_owned()),
-            Some(PeerCall::Append(append)) => self.handle_heartbeat(append).await,
-            Some(PeerCall::Vote(vote)) => match vote.try_into() {
-                Err(error) => Err(format!("{error}")),
-                Ok(request) => match self.cluster.raft_core.vote(request).await {
-                    Ok(response) => Ok(PeerReply::Vote((&response).into())),
-                    Err(error) => Err(error.to_string()),
-                },
-            },
-            Some(PeerCall::PreVote(vote)) => match vote.try_into() {
-                Err(error) => Err(format!("{error}")),
-                Ok(request) => match self.cluster.raft_core.pre_vote(request).await {
-                    Ok(response) => Ok(PeerReply::Vote((&response).into())),
-                    Err(error) => Err(error.to_string()),
-                },
-            },
-            Some(PeerCall::Transfer(transfer)) => match TransferLeaderRequest::try_from(transfer) {
-                Err(error) => Err(format!("{error}")),
-                Ok(request)
-                    if *request.to_node_id() == self.identity.raft_id
-                        && self.handler.is_stopping() =>
-                {
-                    Err("this node is stopping".to_owned())
-                }
-                Ok(request) => match self.cluster.raft_core.handle_transfer_leader(request).await {
-                    Ok(result) => Ok(PeerReply::Transfer((&result).into())),
-                    Err(error) => Err(error.to_string()),
-                },
-            },
-            Some(call) => Ok(self.handler.handle_call(call, from).await),
-        };
-        outcome.unwrap_or_else(PeerReply::Failed)
+        let outcome = self.try_handle_call(call, from).await;
+        outcome.unwrap_or_else(|error| PeerReply::Failed(error.to_string()))
     }
 
-    async fn handle_heartbeat(&self, append: AppendCall) -> Result<PeerReply, String> {
-        let request = AppendRequest::try_from(append).map_err(|error| error.to_string())?;
+    async fn try_handle_call(
+        &self,
+        call: Option<PeerCall>,
+        from: u64,
+    ) -> Result<PeerReply, RaftCallError> {
+        let raft_core = &self.cluster.raft_core;
+        match call {
+            None => Err(RaftCallError::UnknownCall),
+            Some(PeerCall::Append(append)) => self.handle_heartbeat(append).await,
+            Some(PeerCall::Vote(vote)) => {
+                let response = raft_core.vote(vote.try_into()?).await?;
+                Ok(PeerReply::Vote((&response).into()))
+            }
+            Some(PeerCall::PreVote(vote)) => {
+                let response = raft_core.pre_vote(vote.try_into()?).await?;
+                Ok(PeerReply::Vote((&response).into()))
+            }
+            Some(PeerCall::Transfer(transfer)) => {
+                let request = TransferLeaderRequest::try_from(transfer)?;
+                if *request.to_node_id() == self.identity.raft_id && self.handler.is_stopping() {
+                    return Err(RaftCallError::Stopping);
+                }
+                let result = raft_core.handle_transfer_leader(request).await?;
+                Ok(PeerReply::Transfer((&result).into()))
+            }
+            Some(call) => Ok(self.handler.handle_call(call, from).await),
+        }
+    }
+
+    async fn handle_heartbeat(&self, append: AppendCall) -> Result<PeerReply, RaftCallError> {
+        let request = AppendRequest::try_from(append)?;
         if !is_contiguous(&request) {
-            return Err("the log entries are not contiguous".to_owned());
+            return Err(RaftCallError::NotContiguous);
         }
 
         self.cluster.record_contact_from(request.vote.leader_id);
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
-        let response = self.cluster.raft_core.append_entries(request).await;
-        let response = response.map_err(|error| error.to_string())?;
+        let response = self.cluster.raft_core.append_entries(request).await?;
 
         let result: AppendResult = match response {
             AppendEntriesResponse::Success => Ok(last),
@@ -514,13 +510,50 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
                     self.cluster.log.mark_rolled_back(prev.index);
                     Err(StreamAppendError::Conflict(prev))
                 }
-                None => {
-                    return Err("a log conflict was reported without a previous entry".to_owned());
-                }
+                None => return Err(RaftCallError::ConflictWithoutEntry),
             },
         };
         Ok(PeerReply::Append((&result).into()))
     }
+}
+
+/// What is wrong with a peer's hello. The message is sent to the peer.
+#[derive(Debug, thiserror::Error)]
+enum HelloError {
+    #[error("protocol {0} is not supported; this node uses protocol {PROTOCOL}")]
+    UnsupportedProtocol(u32),
+    #[error("this node belongs to another cluster")]
+    OtherCluster,
+    #[error("the certificate belongs to node {certified_id}")]
+    WrongSender { certified_id: u64 },
+    #[error("this is node {own_id}")]
+    WrongRecipient { own_id: u64 },
+    #[error(
+        "node {0} is not a member of the cluster: it was removed or replaced, and must rejoin \
+         with an empty data directory"
+    )]
+    Removed(u64),
+    #[error("connection purpose {0} is not supported by this node")]
+    UnsupportedPurpose(u32),
+}
+
+/// Why one of Raft's own calls failed. The message is sent to the peer.
+#[derive(Debug, thiserror::Error)]
+enum RaftCallError {
+    #[error("{UNKNOWN_CALL}")]
+    UnknownCall,
+    #[error(transparent)]
+    Malformed(#[from] ProtoError),
+    #[error("the log entries are not contiguous")]
+    NotContiguous,
+    #[error("a log conflict was reported without a previous entry")]
+    ConflictWithoutEntry,
+    #[error("this node is stopping")]
+    Stopping,
+    #[error(transparent)]
+    Raft(#[from] RaftError<TypeConfig>),
+    #[error(transparent)]
+    Fatal(#[from] Fatal),
 }
 
 /// Why a peer's hello is refused.
@@ -540,8 +573,7 @@ fn reply_frame(seq: u64, reply: PeerReply) -> Frame {
     }
 }
 
-type AppendResultStream =
-    Pin<Box<dyn Stream<Item = Result<AppendResult, openraft::errors::Fatal<TypeConfig>>> + Send>>;
+type AppendResultStream = Pin<Box<dyn Stream<Item = Result<AppendResult, Fatal>> + Send>>;
 
 /// One session on an append connection: passes requests to openraft, and awaits the responses in order.
 struct AppendServerSession {
@@ -606,7 +638,7 @@ fn submit_append(
 /// Waits for the next reply and its sequence number. Pending while no request is in flight.
 async fn next_result(
     session: &mut Option<AppendServerSession>,
-) -> (u64, Option<Result<AppendResult, String>>) {
+) -> (u64, Option<Result<AppendResult, Fatal>>) {
     let Some(session) = session else {
         return std::future::pending().await;
     };
@@ -615,8 +647,5 @@ async fn next_result(
     };
     let result = session.results.next().await;
     session.in_flight.pop_front();
-    (
-        seq,
-        result.map(|result| result.map_err(|fatal| fatal.to_string())),
-    )
+    (seq, result)
 }

@@ -21,7 +21,7 @@ use crate::types::{
 /// Version of the messages under ALPN `strongroom-raft/1`.
 pub(crate) const PROTOCOL: u32 = 1;
 
-/// The failure with which every version responds to a call that it does not know.
+/// The failure with which every version responds to a call that it does not know. Peers compare it, so it is part of the protocol.
 pub(crate) const UNKNOWN_CALL: &str = "a call of unknown kind";
 
 /// What a connection is for.
@@ -201,6 +201,16 @@ enum AppendOutcome {
     Failed(String),
 }
 
+/// Why the reply to an append has no result.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AppendReplyError {
+    /// The peer did not process the request, for this reason.
+    #[error("{0}")]
+    Failed(String),
+    #[error("a response of an unknown type")]
+    UnknownType,
+}
+
 impl AppendReply {
     pub(crate) fn failed(reason: String) -> Self {
         Self {
@@ -208,8 +218,7 @@ impl AppendReply {
         }
     }
 
-    /// `Err` is the peer's reason for not processing the request.
-    pub(crate) fn into_result(self) -> Result<AppendResult, String> {
+    pub(crate) fn into_result(self) -> Result<AppendResult, AppendReplyError> {
         match self.outcome {
             Some(AppendOutcome::Matched(id)) => Ok(Ok(Some(id.into()))),
             Some(AppendOutcome::MatchedNothing(_)) => Ok(Ok(None)),
@@ -217,8 +226,8 @@ impl AppendReply {
             Some(AppendOutcome::HigherVote(vote)) => {
                 Ok(Err(StreamAppendError::HigherVote(vote.into())))
             }
-            Some(AppendOutcome::Failed(reason)) => Err(reason),
-            None => Err("a response of an unknown type".to_owned()),
+            Some(AppendOutcome::Failed(reason)) => Err(AppendReplyError::Failed(reason)),
+            None => Err(AppendReplyError::UnknownType),
         }
     }
 }

@@ -9,6 +9,7 @@ use std::panic::AssertUnwindSafe;
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tracing::Instrument as _;
 
 use super::runtime::seeded;
 
@@ -21,7 +22,7 @@ pub(crate) struct TaskSupervisor {
 }
 
 impl TaskSupervisor {
-    /// Spawns a task whose panic is fatal to the node.
+    /// Spawns a task whose panic is fatal to the node. Its log lines carry `name`.
     pub(crate) fn spawn_critical(
         &self,
         name: &'static str,
@@ -37,13 +38,16 @@ impl TaskSupervisor {
             closing,
             failure,
         } = self.clone();
-        tracker.spawn(async move {
+        let supervised = async move {
             let guarded = AssertUnwindSafe(seeded(task)).catch_unwind();
             // The panic message has already gone to standard error.
             if let Some(Err(_panic)) = closing.run_until_cancelled(guarded).await {
                 failure.send_replace(Some(format!("the task `{name}` panicked")));
             }
-        });
+        };
+        // At level ERROR, so that every log level shows it. Without a parent, because the task outlives its spawner.
+        let span = tracing::error_span!(parent: None, "raft", task = name);
+        tracker.spawn(supervised.instrument(span));
     }
 
     /// Spawns a task for one connection. Its panic affects only that connection.

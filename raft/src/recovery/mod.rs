@@ -25,7 +25,7 @@ use openraft::{
 };
 
 use self::{
-    peers::{PeersFile, PeersFileEntry},
+    peers::{PeersFile, PeersFileEntry, PeersFileError},
     plan::{ListedPeer, QuorumRecoveryStep, RECOVERED_SEPARATELY_MESSAGE, may_follow, plan},
 };
 use crate::{
@@ -34,12 +34,12 @@ use crate::{
         keys::LOG_DIR,
         state::snapshot::{run_blocking_io, sync_dir},
     },
-    net::{PeerRecoveryReport, RecoveryPort, members_digest, role::RaftTimeouts},
+    net::{InquiryError, PeerRecoveryReport, RecoveryPort, members_digest, role::RaftTimeouts},
     node::{RaftOptions, start::RaftTransport},
     process::{fail, runtime::random},
     types::{
-        LogId, Membership, RaftEntry, Vote, damage::DamageKind, epoch::Epoch, log_id,
-        proto::log_id_to_proto,
+        LogId, Membership, RaftEntry, Vote, damage::DamageKind, epoch::Epoch, error::error_chain,
+        log_id, proto::log_id_to_proto,
     },
 };
 
@@ -107,7 +107,8 @@ impl Stores {
             let peers = match recovery.read_peers_file() {
                 Ok(None) => return Ok(()),
                 Ok(Some(peers)) => peers,
-                Err(reason) => {
+                Err(error) => {
+                    let reason = error_chain(&error);
                     on_wait(format!(
                         "raft/peers.json is invalid, and nothing was changed: {reason}. Correct or \
                          remove the file"
@@ -165,7 +166,7 @@ struct QuorumRecovery<'a> {
 }
 
 impl QuorumRecovery<'_> {
-    fn read_peers_file(&self) -> Result<Option<PeersFile>, String> {
+    fn read_peers_file(&self) -> Result<Option<PeersFile>, PeersFileError> {
         peers::read(&self.path, &self.stores.identity.name)
     }
 
@@ -331,8 +332,7 @@ impl QuorumRecovery<'_> {
             .nodes()
             .filter(|(_, info)| info.name == peer.name);
         let ids: Vec<u64> = same_name.map(|(id, _)| *id).collect();
-        let unknown = "no member in this node's log has that node_id";
-        let mut result = listed(None, Err(unknown.to_owned()));
+        let mut result = listed(None, Err(InquiryError::NotMember));
         for id in ids {
             result = listed(
                 Some(id),

@@ -37,56 +37,107 @@ pub(super) struct PeersFile {
     pub(super) ignored_fields: Vec<String>,
 }
 
-/// Reads the file at `path` on the node named `own_name`. Returns `Ok(None)` if there is no such file. The error is for the operator. Blocks.
-pub(super) fn read(path: &Path, own_name: &str) -> Result<Option<PeersFile>, String> {
+/// What the operator must correct in the file.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PeersFileError {
+    #[error("it cannot be read")]
+    Unreadable(#[source] io::Error),
+    #[error("it is larger than 1 MiB")]
+    TooLarge,
+    #[error("it is neither UTF-8 nor UTF-16")]
+    UnknownEncoding,
+    #[error("it is not valid JSON ({0}); expected {EXAMPLE}")]
+    NotJson(serde_json::Error),
+    #[error("it is not a JSON array; expected {EXAMPLE}")]
+    NotArray,
+    #[error("it lists more than {MAX_PEERS} nodes")]
+    TooManyPeers,
+    #[error("entry {number} is not an object; expected {EXAMPLE}")]
+    NotObject { number: usize },
+    #[error("entry {number}")]
+    InvalidEntry {
+        number: usize,
+        #[source]
+        source: PeersFileEntryError,
+    },
+    #[error("it has the id {0:?} twice")]
+    DuplicateId(String),
+    #[error("it has the address {0:?} twice")]
+    DuplicateAddress(String),
+    #[error("it needs at least one voter")]
+    NoVoter,
+    #[error("it lists {names:?}, but not this node, whose node_id is {own_name:?}")]
+    NotListed {
+        names: Vec<String>,
+        own_name: String,
+    },
+}
+
+/// What the operator must correct in one entry.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PeersFileEntryError {
+    #[error("it has the field {0:?} twice")]
+    DuplicateField(String),
+    #[error("\"{0}\" is missing or empty")]
+    MissingField(&'static str),
+    #[error("\"{0}\" must be a string, not {1}")]
+    NotString(&'static str, Value),
+    #[error("\"{0}\" must be true or false, not {1}")]
+    NotBoolean(&'static str, Value),
+    #[error("the address {0:?} is not the HOST:PORT of a cluster_addr")]
+    InvalidAddress(String),
+}
+
+/// Reads the file at `path` on the node named `own_name`. Returns `Ok(None)` if there is no such file. Blocks.
+pub(super) fn read(path: &Path, own_name: &str) -> Result<Option<PeersFile>, PeersFileError> {
     let mut bytes = Vec::new();
     match File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)) {
-        Ok(size) if size as u64 > MAX_FILE_BYTES => Err("it is larger than 1 MiB".to_owned()),
+        Ok(size) if size as u64 > MAX_FILE_BYTES => Err(PeersFileError::TooLarge),
         Ok(_) => parse(&bytes, own_name).map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(format!("it cannot be read: {error}")),
+        Err(error) => Err(PeersFileError::Unreadable(error)),
     }
 }
 
-fn parse(bytes: &[u8], own_name: &str) -> Result<PeersFile, String> {
-    let text = decode_text(bytes).ok_or("it is neither UTF-8 nor UTF-16")?;
+fn parse(bytes: &[u8], own_name: &str) -> Result<PeersFile, PeersFileError> {
+    let text = decode_text(bytes).ok_or(PeersFileError::UnknownEncoding)?;
     let value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
-        .map_err(|error| format!("it is not valid JSON ({error}); expected {EXAMPLE}"))?;
+        .map_err(PeersFileError::NotJson)?;
     let Value::Array(entries) = value else {
-        return Err(format!("it is not a JSON array; expected {EXAMPLE}"));
+        return Err(PeersFileError::NotArray);
     };
     if entries.len() > MAX_PEERS {
-        return Err(format!("it lists more than {MAX_PEERS} nodes"));
+        return Err(PeersFileError::TooManyPeers);
     }
 
     let mut peers = PeersFile::default();
     for (entry, number) in entries.iter().zip(1_usize..) {
-        let object = entry.as_object();
-        let object =
-            object.ok_or_else(|| format!("entry {number} is not an object; expected {EXAMPLE}"))?;
-        let peer = parse_peer(object, &mut peers.ignored_fields);
-        let peer = peer.map_err(|reason| format!("entry {number}: {reason}"))?;
+        let object = entry
+            .as_object()
+            .ok_or(PeersFileError::NotObject { number })?;
+        let peer = parse_peer(object, &mut peers.ignored_fields)
+            .map_err(|source| PeersFileError::InvalidEntry { number, source })?;
         if peers.entries.iter().any(|other| other.name == peer.name) {
-            return Err(format!("it has the id {:?} twice", peer.name));
+            return Err(PeersFileError::DuplicateId(peer.name));
         }
         if peers
             .entries
             .iter()
             .any(|other| other.address == peer.address)
         {
-            return Err(format!("it has the address {:?} twice", peer.address));
+            return Err(PeersFileError::DuplicateAddress(peer.address));
         }
         peers.entries.push(peer);
     }
 
     if !peers.entries.iter().any(|peer| peer.is_voter) {
-        return Err("it needs at least one voter".to_owned());
+        return Err(PeersFileError::NoVoter);
     }
     if !peers.entries.iter().any(|peer| peer.name == own_name) {
-        let names: Vec<&String> = peers.entries.iter().map(|peer| &peer.name).collect();
-        return Err(format!(
-            "it lists {names:?}, but not this node, whose node_id is {own_name:?}"
-        ));
+        return Err(PeersFileError::NotListed {
+            names: peers.entries.into_iter().map(|peer| peer.name).collect(),
+            own_name: own_name.to_owned(),
+        });
     }
     Ok(peers)
 }
@@ -110,7 +161,7 @@ fn decode_text(bytes: &[u8]) -> Option<String> {
 fn parse_peer(
     object: &Map<String, Value>,
     ignored: &mut Vec<String>,
-) -> Result<PeersFileEntry, String> {
+) -> Result<PeersFileEntry, PeersFileEntryError> {
     let mut id = None;
     let mut address = None;
     let mut non_voter = None;
@@ -127,21 +178,21 @@ fn parse_peer(
             }
         };
         if field.replace(value).is_some() {
-            return Err(format!("it has the field {name:?} twice"));
+            return Err(PeersFileEntryError::DuplicateField(name.clone()));
         }
     }
 
-    let text = |field: &str, value: Option<&Value>| match value {
+    let text = |field, value: Option<&Value>| match value {
         Some(Value::String(text)) if !text.is_empty() => Ok(text.clone()),
         None | Some(Value::Null | Value::String(_)) => {
-            Err(format!("\"{field}\" is missing or empty"))
+            Err(PeersFileEntryError::MissingField(field))
         }
-        Some(other) => Err(format!("\"{field}\" must be a string, not {other}")),
+        Some(other) => Err(PeersFileEntryError::NotString(field, other.clone())),
     };
-    let flag = |field: &str, value: Option<&Value>| match value {
+    let flag = |field, value: Option<&Value>| match value {
         None | Some(Value::Null) => Ok(false),
         Some(Value::Bool(value)) => Ok(*value),
-        Some(other) => Err(format!("\"{field}\" must be true or false, not {other}")),
+        Some(other) => Err(PeersFileEntryError::NotBoolean(field, other.clone())),
     };
     Ok(PeersFileEntry {
         name: text("id", id)?,
@@ -151,7 +202,7 @@ fn parse_peer(
     })
 }
 
-fn parse_host_and_port(address: &str) -> Result<String, String> {
+fn parse_host_and_port(address: &str) -> Result<String, PeersFileEntryError> {
     let trimmed = address.trim().trim_end_matches('/');
     let mut schemes = ["https://", "http://", "tcp://"].into_iter();
     let bare = schemes.find_map(|scheme| trimmed.strip_prefix(scheme));
@@ -169,15 +220,14 @@ fn parse_host_and_port(address: &str) -> Result<String, String> {
     let parts = bare.rsplit_once(':');
     match parts.map(|(host, port)| (host, port.parse::<u16>())) {
         Some((host, Ok(port @ 1..))) if is_host(host) => Ok(format!("{host}:{port}")),
-        _ => Err(format!(
-            "the address {address:?} is not the HOST:PORT of a cluster_addr"
-        )),
+        _ => Err(PeersFileEntryError::InvalidAddress(address.to_owned())),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::error::error_chain;
 
     const ONE: &str = r#"[{"id": "a", "address": "h:1"}]"#;
 
@@ -215,7 +265,7 @@ mod tests {
             (two(r#"{"id": "b", "address": "::1:2"}"#), "HOST:PORT"),
             (ONE.replace('}', r#", "non_voter": "no"}"#), "true or false"),
         ] {
-            let error = parse(text.as_bytes(), "a").unwrap_err();
+            let error = error_chain(&parse(text.as_bytes(), "a").unwrap_err());
             assert!(error.contains(want), "{text}: {error}");
         }
     }

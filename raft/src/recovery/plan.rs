@@ -11,8 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::peers::PeersFileEntry;
 use crate::{
     members::plan::majority,
-    net::PeerRecoveryReport,
-    types::{LogId, Membership, PeerInfo, epoch::Epoch, proto::log_id_from_proto},
+    net::{InquiryError, PeerRecoveryReport},
+    types::{
+        LogId, Membership, PeerInfo, epoch::Epoch, error::error_chain, proto::log_id_from_proto,
+    },
 };
 
 pub(super) const RECOVERED_SEPARATELY_MESSAGE: &str = "was recovered separately from this node, so \
@@ -22,12 +24,12 @@ const ALL_DAMAGED_MESSAGE: &str = "this node's state is damaged, and no listed n
     \"allow_damaged\": true to its entry, and read out what is left";
 
 /// A listed node, which may be this one, and its report.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct ListedPeer {
     pub(super) peer: PeersFileEntry,
     /// `None` if this node's membership has no member with that name.
     pub(super) raft_id: Option<u64>,
-    pub(super) report: Result<PeerRecoveryReport, String>,
+    pub(super) report: Result<PeerRecoveryReport, InquiryError>,
 }
 
 /// The next step of a quorum recovery.
@@ -76,7 +78,7 @@ pub(super) fn plan(
             (_, Ok(_)) => missing.push(format!(
                 "`{name}` (it is running: restart it with the same file)"
             )),
-            (_, Err(reason)) => missing.push(format!("`{name}` ({reason})")),
+            (_, Err(error)) => missing.push(format!("`{name}` ({})", error_chain(error))),
         }
     }
 
@@ -138,7 +140,7 @@ pub(super) fn plan(
             membership,
             committed: committed.collect(),
         },
-        Err(reason) => QuorumRecoveryStep::Wait(reason),
+        Err(error) => QuorumRecoveryStep::Wait(error.to_string()),
     }
 }
 
@@ -208,7 +210,7 @@ fn new_membership(
     mut voters: BTreeSet<u64>,
     old_membership: &Membership,
     listed: &[ListedPeer],
-) -> Result<Membership, String> {
+) -> Result<Membership, openraft::errors::MembershipError<u64>> {
     voters.insert(own_id);
     let member = |node: &ListedPeer| {
         let id = node.raft_id?;
@@ -221,16 +223,16 @@ fn new_membership(
         Some((id, info))
     };
     let nodes: BTreeMap<u64, PeerInfo> = listed.iter().filter_map(member).collect();
-    Membership::new(vec![voters], nodes).map_err(|error| error.to_string())
+    Membership::new(vec![voters], nodes)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::log_id;
+    use crate::types::{error::DialError, log_id};
 
-    fn at(term: u64, index: u64) -> Result<PeerRecoveryReport, String> {
-        Ok(PeerRecoveryReport {
+    fn at(term: u64, index: u64) -> Option<PeerRecoveryReport> {
+        Some(PeerRecoveryReport {
             last: Some((&log_id(term, 1, index)).into()),
             epoch: Epoch::from_term(term).0,
             ..PeerRecoveryReport::default()
@@ -238,17 +240,17 @@ mod tests {
     }
 
     fn changed(
-        report: Result<PeerRecoveryReport, String>,
+        report: Option<PeerRecoveryReport>,
         change: fn(&mut PeerRecoveryReport),
-    ) -> Result<PeerRecoveryReport, String> {
+    ) -> Option<PeerRecoveryReport> {
         report.map(|mut report| {
             change(&mut report);
             report
         })
     }
 
-    /// The step of node 1 in a cluster of `members` voters, if nodes 1, 2, … are listed with these reports.
-    fn step(members: u64, reports: &[Result<PeerRecoveryReport, String>]) -> String {
+    /// The step of node 1 in a cluster of `members` voters, if nodes 1, 2, … are listed with these reports. A node without one is down.
+    fn step(members: u64, reports: &[Option<PeerRecoveryReport>]) -> String {
         let nodes: BTreeMap<_, _> = (1..=members).map(|id| (id, PeerInfo::default())).collect();
         let old_membership = Membership::new(vec![(1..=members).collect()], nodes).unwrap();
         let listed = reports.iter().zip(1..).map(|(report, id)| ListedPeer {
@@ -259,7 +261,9 @@ mod tests {
                 allow_damaged: false,
             },
             raft_id: (id <= members).then_some(id),
-            report: report.clone(),
+            report: report
+                .clone()
+                .ok_or(InquiryError::Dial(DialError::TimedOut(id))),
         });
         let own_report = reports[0].as_ref().unwrap();
         match plan(1, own_report, &old_membership, &listed.collect::<Vec<_>>()) {
@@ -274,7 +278,7 @@ mod tests {
 
     #[test]
     fn only_a_log_with_every_acknowledged_write_begins() {
-        let down = || Err("down".to_owned());
+        let down = || None;
         let recovered = |tag| Epoch::default().next(tag).first_term().unwrap();
         let running = |term| changed(at(term, 0), |it| it.is_running = true);
         let led = changed(running(2), |it| it.has_leader = true);
@@ -286,7 +290,11 @@ mod tests {
             (3, vec![at(2, 9), at(2, 8), at(1, 20)], "begin 1"),
             (3, vec![at(1, 20), at(2, 8), at(1, 9)], "`n2`, whose log"),
             (3, vec![at(2, 9), at(2, 8), down()], "begin 1"),
-            (3, vec![at(2, 9), down()], "waiting for `n2` (down)"),
+            (
+                3,
+                vec![at(2, 9), down()],
+                "`n2` (connecting to node 2 timed out)",
+            ),
             // The third may be the only survivor with an acknowledged write.
             (5, vec![at(2, 9), at(2, 8), down()], "waiting for `n3`"),
             // The third is not a member.
@@ -331,7 +339,7 @@ mod tests {
             ),
             (3, vec![at(2, 9), damaged.clone()], "begin 1"),
             (3, vec![damaged], "damaged"),
-            (3, vec![Ok(PeerRecoveryReport::default())], "not received"),
+            (3, vec![Some(PeerRecoveryReport::default())], "not received"),
         ] {
             let step = step(members, &reports);
             assert!(step.contains(want), "{reports:?}: {step}");

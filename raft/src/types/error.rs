@@ -21,6 +21,17 @@ pub(crate) fn disk_full_advice(error: &impl ToString) -> &'static str {
     }
 }
 
+/// Formats an error and its causes on one line.
+pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        text = format!("{text}: {cause}");
+        source = cause.source();
+    }
+    text
+}
+
 /// Why the stores of a data directory were not opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {

@@ -29,7 +29,7 @@ use crate::{
         },
     },
     types::{
-        command::{Applied, ApplyOutcome, Command, EncodedCommand},
+        command::{Applied, ApplyOutcome, Command, CommandError, EncodedCommand},
         restore::StagedRestore,
     },
 };
@@ -90,7 +90,7 @@ pub(super) fn replay(directory: &Format0Directory) -> io::Result<ReplayedChanges
     for entry in &directory.tail {
         if let EntryPayload::Normal(encoded) = &entry.payload {
             let index = entry.log_id.index;
-            let entry_error = |reason| invalid_data(format!("log entry {index}: {reason}"));
+            let entry_error = |error| invalid_data(format!("log entry {index}: {error}"));
             commands.push((index, decode_command(encoded).map_err(entry_error)?));
         }
     }
@@ -127,15 +127,27 @@ pub(super) fn replay(directory: &Format0Directory) -> io::Result<ReplayedChanges
     Ok(ReplayedChanges::new(&directory.position, changes))
 }
 
-fn decode_command(encoded: &EncodedCommand) -> Result<(Format0CommandHeader, Command), String> {
-    let header =
-        Format0CommandHeader::decode(encoded.0.clone()).map_err(|error| error.to_string())?;
+/// Why a log entry is not a command of format 0.
+#[derive(Debug, thiserror::Error)]
+enum Format0CommandError {
+    #[error(transparent)]
+    Header(#[from] prost::DecodeError),
+    #[error(transparent)]
+    Command(#[from] CommandError),
+    #[error("the command has fields that format 0 does not have")]
+    NewerFields,
+}
+
+fn decode_command(
+    encoded: &EncodedCommand,
+) -> Result<(Format0CommandHeader, Command), Format0CommandError> {
+    let header = Format0CommandHeader::decode(encoded.0.clone())?;
     if header.format == WINDOW_COMMAND {
         return Ok((header, Command::default()));
     }
-    let command = Command::decode(encoded).map_err(|error| error.to_string())?;
+    let command = Command::decode(encoded)?;
     if command.lost_puts != 0 || !command.answer.is_empty() {
-        return Err("the command has fields that format 0 does not have".to_owned());
+        return Err(Format0CommandError::NewerFields);
     }
     Ok((header, command))
 }

@@ -30,14 +30,27 @@ use crate::{
         metrics::{count_as_f64, instruments, seconds},
         runtime::Instant,
     },
-    types::{RaftEntry, TypeConfig},
+    types::{
+        RaftEntry, TypeConfig,
+        error::{disk_full_advice, error_chain},
+    },
 };
 
 /// Longest time that a change without a waiter stays in memory.
 const IDLE_FLUSH_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Writes and syncs entries together with the log's summary after them. The error is the reason for the failure.
-pub(super) type PersistFn = Box<dyn FnMut(&[RaftEntry], &LogSummary) -> Result<(), String> + Send>;
+/// Writes and syncs entries together with the log's summary after them.
+pub(super) type PersistFn =
+    Box<dyn FnMut(&[RaftEntry], &LogSummary) -> Result<(), PersistError> + Send>;
+
+/// Why a round did not become durable. The log then fails permanently.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PersistError {
+    #[error("writing the Raft log failed")]
+    Write(#[source] io::Error),
+    #[error("syncing the Raft log failed")]
+    Sync(#[source] io::Error),
+}
 
 /// How far the log is durable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -275,8 +288,9 @@ impl FlushWorker {
         let persisted = (self.persist)(entries.as_slice(), &summary);
         let elapsed = started_at.elapsed();
         self.sync_times.end(elapsed);
-        if let Err(reason) = persisted {
-            shared.fail(&reason, waiters);
+        if let Err(error) = persisted {
+            let reason = error_chain(&error);
+            shared.fail(&format!("{reason}{}", disk_full_advice(&reason)), waiters);
             return false;
         }
 
@@ -335,7 +349,7 @@ mod tests {
     }
 
     /// A flusher whose syncs wait for permission and then give this result.
-    fn flusher(dir: &std::path::Path) -> (Flusher, mpsc::Sender<Result<(), String>>) {
+    fn flusher(dir: &std::path::Path) -> (Flusher, mpsc::Sender<Result<(), PersistError>>) {
         let (tx, rx) = mpsc::channel();
         let sync = Box::new(move |_: &[RaftEntry], _: &LogSummary| rx.recv().unwrap_or(Ok(())));
         (start(dir, sync), tx)
@@ -415,7 +429,7 @@ mod tests {
     async fn after_a_failed_write_or_sync_nothing_succeeds_any_more() {
         let dir = tempfile::tempdir().unwrap();
         // The next one would succeed; it must not even be tried.
-        let mut outcome = Some(Err("no such luck".to_owned()));
+        let mut outcome = Some(Err(PersistError::Sync(io::Error::other("no such luck"))));
         let flusher = start(
             dir.path(),
             Box::new(move |_, _| outcome.take().unwrap_or(Ok(()))),

@@ -39,7 +39,7 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::flusher::FlushProgress;
 use self::{
-    flusher::{FlushWaiter, Flusher, closed_error},
+    flusher::{FlushWaiter, Flusher, PersistError, closed_error},
     record::{LogRecordHeader, LogSummary},
     recover::{RecoveredLog, recover},
     segments::{Appender, Segments},
@@ -57,7 +57,7 @@ use crate::{
     process::{fail, lock, metrics::instruments, runtime::spawn_blocking},
     types::{
         LogId, RaftEntry, Vote,
-        error::{OpenError, REJOIN_ADVICE, disk_full_advice},
+        error::{OpenError, REJOIN_ADVICE},
     },
 };
 
@@ -177,7 +177,7 @@ impl LogStore {
     pub(crate) fn open_with(
         path: &Path,
         identity: &RaftIdentity,
-        before_sync: impl FnMut() -> Result<(), String> + Send + 'static,
+        before_sync: impl FnMut() -> io::Result<()> + Send + 'static,
     ) -> Result<Self, OpenError> {
         check_not_rolled_back(path)?;
         Self::resume(path, identity, recover(path)?, before_sync)
@@ -188,7 +188,7 @@ impl LogStore {
         path: &Path,
         identity: &RaftIdentity,
         recovered: RecoveredLog,
-        mut before_sync: impl FnMut() -> Result<(), String> + Send + 'static,
+        mut before_sync: impl FnMut() -> io::Result<()> + Send + 'static,
     ) -> Result<Self, OpenError> {
         let io_error = |source| OpenError::Read {
             path: path.to_owned(),
@@ -228,20 +228,12 @@ impl LogStore {
         segments.remove_spares(0).map_err(io_error)?;
         witness.record(summary.change_number).map_err(io_error)?;
 
-        let describe_failure = |action, error: io::Error| {
-            format!(
-                "{action} the Raft log failed: {error}{}",
-                disk_full_advice(&error)
-            )
-        };
         let persist = Box::new(move |entries: &[RaftEntry], new_summary: &LogSummary| {
             appender
                 .write(entries, new_summary)
-                .map_err(|error| describe_failure("writing", error))?;
-            let synced = before_sync()
-                .map_err(io::Error::other)
-                .and_then(|()| appender.sync());
-            synced.map_err(|error| describe_failure("syncing", error))
+                .map_err(PersistError::Write)?;
+            before_sync().map_err(PersistError::Sync)?;
+            appender.sync().map_err(PersistError::Sync)
         });
 
         let times = Arc::<SyncTimes>::default();

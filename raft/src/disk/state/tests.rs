@@ -601,7 +601,7 @@ async fn a_state_that_is_dropped_is_closed() {
 }
 
 /// Stores whose log syncs only when told to, and with this result.
-fn with_syncs(dir: &Path) -> (Stores, std::sync::mpsc::Sender<Result<(), String>>) {
+fn with_syncs(dir: &Path) -> (Stores, std::sync::mpsc::Sender<io::Result<()>>) {
     let (tx, rx) = std::sync::mpsc::channel();
     let stores = Stores::open_with(dir, &identity(1), |path, identity| {
         LogStore::open_with(path, identity, move || rx.recv().unwrap_or(Ok(())))
@@ -645,7 +645,9 @@ async fn a_failed_sync_acknowledges_nothing_and_ends_the_node() {
     drop(role.wait_for(|role| role.is_ready_leader).await.unwrap());
     let soon = || std::time::Instant::now() + std::time::Duration::from_secs(5);
     for _ in 0..40 {
-        syncs.send(Err("the disk is gone".to_owned())).unwrap();
+        syncs
+            .send(Err(io::Error::other("the disk is gone")))
+            .unwrap();
     }
     let failed = loop {
         let command = Command {

@@ -42,7 +42,7 @@ use crate::{
         peer::PeerConnection,
     },
     process::{fail, lock, runtime::spawn_file_io},
-    types::{Vote, damage::damage_reason},
+    types::{Fatal, Vote, damage::damage_reason},
 };
 
 /// Disk space that must remain free after the snapshot is received.
@@ -94,8 +94,22 @@ impl IncomingSnapshot {
 pub(super) enum SnapshotReceiveError {
     /// The connection failed, or the peer violated the protocol.
     Peer(io::Error),
-    /// A failure on this node. The reason is sent to the peer.
-    Local(String),
+    /// A failure on this node. Its message is sent to the peer.
+    Local(SnapshotInstallError),
+}
+
+/// Why this node cannot install a snapshot.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SnapshotInstallError {
+    #[error("the disk of the data directory has {} MiB free; {} MiB are needed", free_bytes >> 20, needed_bytes >> 20)]
+    DiskFull { free_bytes: u64, needed_bytes: u64 },
+    /// Holds the result of [`damage_reason`].
+    #[error("the snapshot is damaged: {0}")]
+    Damaged(String),
+    #[error(transparent)]
+    Io(io::Error),
+    #[error(transparent)]
+    RaftStopped(Box<Fatal>),
 }
 
 impl From<io::Error> for SnapshotReceiveError {
@@ -104,8 +118,8 @@ impl From<io::Error> for SnapshotReceiveError {
     }
 }
 
-fn local_error(error: &io::Error) -> SnapshotReceiveError {
-    SnapshotReceiveError::Local(error.to_string())
+fn local_error(error: io::Error) -> SnapshotReceiveError {
+    SnapshotReceiveError::Local(SnapshotInstallError::Io(error))
 }
 
 /// Receives and installs snapshots.
@@ -158,7 +172,8 @@ impl SnapshotReceiver {
                 tracing::info!(node = from, index, "installed a snapshot");
                 SnapshotReply::Vote((&vote).into())
             }
-            Some(Err(SnapshotReceiveError::Local(reason))) => {
+            Some(Err(SnapshotReceiveError::Local(error))) => {
+                let reason = error.to_string();
                 increment(&counters.receive_failures, 1);
                 tracing::warn!(node = from, index, "failed to install a snapshot: {reason}");
                 SnapshotReply::Refused(reason)
@@ -209,7 +224,9 @@ impl SnapshotReceiver {
         let installing = core.install_full_snapshot(offer.vote, snapshot);
         match stream.with_keepalive(keepalive_frame, installing).await? {
             Ok(response) => Ok(response.vote),
-            Err(fatal) => Err(SnapshotReceiveError::Local(fatal.to_string())),
+            Err(fatal) => Err(SnapshotReceiveError::Local(
+                SnapshotInstallError::RaftStopped(Box::new(fatal)),
+            )),
         }
     }
 
@@ -244,10 +261,8 @@ impl SnapshotReceiver {
         });
         let received = stream.with_keepalive(keepalive_frame, preparing).await?;
         received.map_err(|error| match damage_reason(&error) {
-            Some(reason) => {
-                SnapshotReceiveError::Local(format!("the snapshot is damaged: {reason}"))
-            }
-            None => local_error(&error),
+            Some(reason) => SnapshotReceiveError::Local(SnapshotInstallError::Damaged(reason)),
+            None => local_error(error),
         })
     }
 
@@ -265,7 +280,7 @@ impl SnapshotReceiver {
         let search =
             run_blocking_io(move || find_reusable_files(&state, &complete_files, &files, &target));
         let existing = stream.with_keepalive(keepalive_frame, search).await?;
-        let existing = existing.map_err(|error| local_error(&error))?;
+        let existing = existing.map_err(local_error)?;
         check_free_space(dir, offer, &existing)?;
 
         let positions: Vec<u32> = existing.iter().map(|file| file.position).collect();
@@ -301,7 +316,7 @@ impl SnapshotReceiver {
                 .and_then(|position| offer.files.get(position))
             {
                 lock(&self.incoming.complete_files).remove(&file.name);
-                fs::remove_file(dir.join(&file.name)).map_err(|error| local_error(&error))?;
+                fs::remove_file(dir.join(&file.name)).map_err(local_error)?;
             }
         }
         Ok(reuse)
@@ -336,9 +351,7 @@ impl SnapshotReceiver {
             if forward_chunk(stream, &chunks, chunk).await? == ChunkDelivery::WriterStopped {
                 // The writer's result has the reason.
                 let write_result = writer.await.map_err(io::Error::other);
-                return write_result
-                    .and_then(|result| result)
-                    .map_err(|error| local_error(&error));
+                return write_result.and_then(|result| result).map_err(local_error);
             }
         }
 
@@ -347,7 +360,7 @@ impl SnapshotReceiver {
         let write_result = write_result
             .map_err(io::Error::other)
             .and_then(|result| result);
-        write_result.map_err(|error| local_error(&error))
+        write_result.map_err(local_error)
     }
 }
 
@@ -476,13 +489,15 @@ fn check_free_space(
         .sum();
     let free = rustix::fs::statvfs(dir)
         .map(|stat| stat.f_bavail.saturating_mul(stat.f_frsize))
-        .map_err(|error| local_error(&error.into()))?;
-    if needed.saturating_add(MIN_FREE_BYTES) > free {
-        return Err(SnapshotReceiveError::Local(format!(
-            "the disk of the data directory has {} MiB free; {} MiB are needed",
-            free >> 20,
-            needed.saturating_add(MIN_FREE_BYTES) >> 20
-        )));
+        .map_err(|error| local_error(error.into()))?;
+    let needed_bytes = needed.saturating_add(MIN_FREE_BYTES);
+    if needed_bytes > free {
+        return Err(SnapshotReceiveError::Local(
+            SnapshotInstallError::DiskFull {
+                free_bytes: free,
+                needed_bytes,
+            },
+        ));
     }
     Ok(())
 }

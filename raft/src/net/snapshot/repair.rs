@@ -18,13 +18,12 @@ use super::{
 use crate::{
     disk::state::snapshot::{self, RaftSnapshotMeta, ReceivedSnapshot, run_blocking_io},
     net::{
-        control::error_chain,
         error::PeerError,
         frame::FrameKind,
         peer::{self, PeerConnection},
         wire::ConnectionPurpose,
     },
-    types::Vote,
+    types::{Vote, error::error_chain},
 };
 
 /// How many times [`IDLE_TIMEOUT`] this node's log may take to reach the snapshot.
@@ -48,8 +47,7 @@ impl SnapshotReceiver {
         let links = self.cluster.links.as_ref();
         let links = links.ok_or_else(|| io::Error::other("this node has no cluster network"))?;
         let opened = links.dialer.open(source, ConnectionPurpose::Repair).await;
-        let mut stream =
-            SnapshotConnection(opened.map_err(|error| io::Error::other(error_chain(&error)))?);
+        let mut stream = SnapshotConnection(opened.map_err(io::Error::other)?);
 
         let displaced = || io::Error::other("a snapshot is being received from the leader");
         let (permit, cancelled) = self
@@ -65,13 +63,10 @@ impl SnapshotReceiver {
             let received = match self.fetch(&mut stream, &offer, permit).await {
                 Ok(received) => received,
                 Err(SnapshotReceiveError::Peer(error)) => return Err(error),
-                Err(SnapshotReceiveError::Local(reason)) => {
-                    drop(
-                        stream
-                            .send(reply_frame(SnapshotReply::Refused(reason.clone())))
-                            .await,
-                    );
-                    return Err(io::Error::other(reason));
+                Err(SnapshotReceiveError::Local(error)) => {
+                    let refusal = SnapshotReply::Refused(error.to_string());
+                    drop(stream.send(reply_frame(refusal)).await);
+                    return Err(io::Error::other(error));
                 }
             };
             // The source only logs the outcome.
@@ -145,6 +140,7 @@ impl SnapshotReceiver {
         match &result {
             Ok(()) => tracing::info!(node = to, "sent a snapshot to a damaged member"),
             Err(error) => {
+                let error = error_chain(error);
                 tracing::warn!(node = to, %error, "failed to send a snapshot to a damaged member")
             }
         }
@@ -190,7 +186,6 @@ impl SnapshotReceiver {
         drop(cluster.raft_core.trigger().snapshot().await);
 
         let sent = send_on(stream, repair_vote(), local_snapshot, &self.state.counters).await;
-        sent.map(drop)
-            .map_err(|error| io::Error::other(error_chain(&error)))
+        sent.map(drop).map_err(io::Error::other)
     }
 }

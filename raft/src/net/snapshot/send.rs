@@ -13,23 +13,37 @@ use super::{
 };
 use crate::{
     disk::state::snapshot::{LocalSnapshot, SnapshotCounters, increment, run_blocking_io},
-    net::{control::error_chain, error::PeerError, peer::Dialer, wire::ConnectionPurpose},
+    net::{error::PeerError, peer::Dialer, wire::ConnectionPurpose},
     process::runtime::spawn_file_io,
     types::{
         Vote,
-        damage::{damage_reason, is_damage_detection_enabled},
+        damage::{Damage, damage_reason, is_damage_detection_enabled},
+        error::DialError,
     },
 };
 
 /// Why a snapshot was not sent.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotSendError {
-    /// There is no connection, or the peer cannot accept the snapshot now. Retry later.
-    #[error("{0}")]
-    Unreachable(String),
+    /// Retry later.
+    #[error(transparent)]
+    Blocked(#[from] SnapshotSendObstacle),
     /// The transfer failed. Retry at once.
     #[error("sending the snapshot failed")]
     Io(#[from] io::Error),
+}
+
+/// Why a snapshot cannot be sent now.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SnapshotSendObstacle {
+    #[error(transparent)]
+    Dial(DialError),
+    #[error("{0}")]
+    Damaged(Damage),
+    #[error("the member rejected the snapshot: {0}")]
+    Rejected(String),
+    #[error("the member is receiving another snapshot")]
+    Busy,
 }
 
 /// Sends `snapshot` to member `id` on behalf of the leader with `vote`, and returns the vote that the member responds with.
@@ -42,13 +56,13 @@ pub(crate) async fn send(
 ) -> Result<Vote, SnapshotSendError> {
     check_not_damaged(&snapshot)?;
     let opened = dialer.open(id, ConnectionPurpose::Snapshot).await;
-    let connection = opened.map_err(|error| SnapshotSendError::Unreachable(error_chain(&error)))?;
+    let connection = opened.map_err(SnapshotSendObstacle::Dial)?;
     send_on(SnapshotConnection(connection), vote, snapshot, counters).await
 }
 
 fn check_not_damaged(snapshot: &LocalSnapshot) -> Result<(), SnapshotSendError> {
     match snapshot.damage() {
-        Some(damage) => Err(SnapshotSendError::Unreachable(damage.to_string())),
+        Some(damage) => Err(SnapshotSendObstacle::Damaged(damage).into()),
         None => Ok(()),
     }
 }
@@ -156,12 +170,8 @@ async fn next_reply(stream: &mut SnapshotConnection) -> io::Result<SnapshotReply
 fn reply_to_result(reply: SnapshotReply) -> Result<Vote, SnapshotSendError> {
     match reply {
         SnapshotReply::Vote(vote) => Ok(vote.into()),
-        SnapshotReply::Refused(reason) => Err(SnapshotSendError::Unreachable(format!(
-            "the member rejected the snapshot: {reason}"
-        ))),
-        SnapshotReply::Busy(_) => Err(SnapshotSendError::Unreachable(
-            "the member is receiving another snapshot".to_owned(),
-        )),
+        SnapshotReply::Refused(reason) => Err(SnapshotSendObstacle::Rejected(reason).into()),
+        SnapshotReply::Busy(_) => Err(SnapshotSendObstacle::Busy.into()),
         SnapshotReply::Have(_) | SnapshotReply::Working(_) => Err(SnapshotSendError::Io(
             io::Error::other(PeerError::OutOfOrder),
         )),
