@@ -32,7 +32,11 @@ use crate::{
         IS_SIMULATED, now_ms,
         runtime::{Instant, random},
     },
-    types::{age, error::error_chain},
+    types::{
+        age,
+        error::error_chain,
+        ids::{LogIndex, RaftId},
+    },
 };
 
 /// Maximum bytes of log kept for lagging members.
@@ -304,7 +308,7 @@ impl CompactionTask {
             let matched = metrics.replication.as_ref()?;
             let acked = metrics.heartbeat.as_ref()?;
             let needed_by_member = |(id, matched): (&u64, &Option<crate::types::LogId>)| {
-                if let Some(sending) = links.snapshots_in_flight(*id) {
+                if let Some(LogIndex(sending)) = links.snapshots_in_flight(RaftId(*id)) {
                     return Some(sending);
                 }
                 let last_ack = acked.get(id).copied().flatten();

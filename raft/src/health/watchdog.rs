@@ -24,7 +24,7 @@ use crate::{
         metrics::{instruments, seconds},
         runtime::{Instant, spawn_blocking},
     },
-    types::age,
+    types::{age, ids::RaftId},
 };
 
 /// How often free space and backlog are polled. A busy node writes tens of megabytes a second.
@@ -201,7 +201,7 @@ impl Watchdog {
     async fn candidates(&self) -> Vec<SuccessorCandidate> {
         let max_ack_age = self.cluster.timing.election_max;
         let is_log_damaged = self.log.damage().is_some();
-        let responsive: Vec<(u64, u64)> = self.cluster.metrics(|metrics| {
+        let responsive: Vec<(RaftId, u64)> = self.cluster.metrics(|metrics| {
             let last = metrics.last_log_index.unwrap_or(0);
             let uncommitted = last.saturating_sub(metrics.local_committed.map_or(0, |id| id.index));
             let acks = metrics.heartbeat.as_ref();
@@ -221,17 +221,15 @@ impl Watchdog {
                 .map(|id| {
                     let matched_log_id =
                         matched.and_then(|matched| matched.get(&id).copied().flatten());
-                    (
-                        id,
-                        last.saturating_sub(matched_log_id.map_or(0, |id| id.index)),
-                    )
+                    let lag = last.saturating_sub(matched_log_id.map_or(0, |id| id.index));
+                    (RaftId(id), lag)
                 })
                 // A transfer blocks all writes until the target takes over, which it cannot do if it lacks a damaged entry.
                 .filter(|(_, lag)| !is_log_damaged || *lag <= uncommitted)
                 .collect()
         });
 
-        let queries = responsive.into_iter().map(|(id, lag)| async move {
+        let queries = responsive.into_iter().map(|(RaftId(id), lag)| async move {
             SuccessorCandidate {
                 id,
                 lag,

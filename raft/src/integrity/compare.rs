@@ -33,6 +33,13 @@ const PERIODIC_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// A periodic comparison that this node could not take part in is retried after this delay, or after the interval if that is shorter.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
+/// What each member does in a verification.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum VerifyScope {
+    DigestOnly,
+    DigestAndScrub,
+}
+
 /// Why a member did not respond to a call of a verification.
 #[derive(Debug, thiserror::Error)]
 enum MemberCallError {
@@ -99,7 +106,9 @@ impl IntegrityMonitor {
                 .await;
             let previous_comparison = *lock(&self.last_comparison_at);
             let deadline = Instant::now() + PERIODIC_TIMEOUT;
-            let verification = self.verify(false, VerifySpeed::Throttled, deadline).await;
+            let verification = self
+                .verify(VerifyScope::DigestOnly, VerifySpeed::Throttled, deadline)
+                .await;
             let index = verification.index;
             let healthy = verification.is_healthy();
             tracing::info!(index, healthy, "digest comparison finished");
@@ -110,17 +119,17 @@ impl IntegrityMonitor {
         }
     }
 
-    /// See [`crate::Raft::verify`]. Without `scrub` the members only compute digests.
+    /// See [`crate::Raft::verify`].
     pub(crate) async fn verify(
         self: &Arc<Self>,
-        scrub: bool,
+        scope: VerifyScope,
         speed: VerifySpeed,
         deadline: Instant,
     ) -> ClusterVerification {
         let verification_id = (u128::from(random()) << 64 | u128::from(random() | 1)).to_ne_bytes();
         let start = StartCheckCall {
             round: verification_id.to_vec(),
-            scrub,
+            scrub: scope == VerifyScope::DigestAndScrub,
             throttled: speed == VerifySpeed::Throttled,
         };
         let mut members = self.participants();

@@ -22,6 +22,7 @@ use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use self::check::IntegrityChecks;
+pub(crate) use self::compare::VerifyScope;
 pub use self::{
     report::{ClusterVerification, IntegrityStats, MemberVerification, VerifyStatus},
     scrub::{ScrubOptions, VerifySpeed},

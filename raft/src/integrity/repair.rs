@@ -47,6 +47,14 @@ enum RepairError {
     Local(io::Error),
 }
 
+/// A member that the state could be copied from. The lowest is tried first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RepairCandidate {
+    is_learner: bool,
+    is_leader: bool,
+    id: u64,
+}
+
 impl IntegrityMonitor {
     pub(super) async fn run_repair_loop(self: Arc<Self>) {
         let initial_delay = self.cluster.timing.election_min;
@@ -150,24 +158,29 @@ impl IntegrityMonitor {
     async fn repair_sources(&self, kind: DamageKind) -> Vec<u64> {
         let own_id = self.cluster.raft_id;
         let leader = self.cluster.leader();
-        let mut others: Vec<(bool, bool, u64)> = self.cluster.metrics(|metrics| {
+        let mut others: Vec<RepairCandidate> = self.cluster.metrics(|metrics| {
             let membership = &metrics.membership_config;
             let ids = membership
                 .nodes()
                 .map(|(id, _)| *id)
                 .filter(|id| *id != own_id);
             let is_learner = |id| !membership.voter_ids().any(|voter| voter == id);
-            ids.map(|id| (is_learner(id), Some(id) == leader, id))
-                .collect()
+            ids.map(|id| RepairCandidate {
+                is_learner: is_learner(id),
+                is_leader: Some(id) == leader,
+                id,
+            })
+            .collect()
         });
         others.sort_unstable();
 
         let majority = lock(&self.majority_voters).clone();
-        if kind == DamageKind::Diverged && others.iter().any(|(.., id)| majority.contains(id)) {
-            others.retain(|(.., id)| majority.contains(id));
+        let is_in_majority = |other: &RepairCandidate| majority.contains(&other.id);
+        if kind == DamageKind::Diverged && others.iter().any(is_in_majority) {
+            others.retain(is_in_majority);
         }
 
-        let intact = others.into_iter().map(async |(.., id)| {
+        let intact = others.into_iter().map(async |RepairCandidate { id, .. }| {
             let health = fetch_health(&self.cluster, id, self.election_timeouts(1)).await?;
             // A version that reports no feature levels cannot send its state on request.
             (!health.damaged && health.max_level > 0).then_some(id)

@@ -4,7 +4,10 @@ use std::{io, sync::Arc, time::Duration};
 
 use tokio::time::sleep_until;
 
-use super::{IntegrityMonitor, throttle::ScrubThrottle};
+use super::{
+    IntegrityMonitor,
+    throttle::{ScrubThrottle, ThrottleSlice},
+};
 use crate::{
     disk::state::snapshot::run_blocking_io,
     health::vitals::FreeSpace,
@@ -147,7 +150,7 @@ impl IntegrityMonitor {
         let mut reported_bytes = 0;
         let mut on_read = |read: usize| {
             bytes += read as u64;
-            if throttle.consume(read)? {
+            if throttle.consume(read)? == ThrottleSlice::Ended {
                 let permille = u32::try_from(bytes * 1000 / total.max(bytes).max(1));
                 let mut stats = lock(&self.stats);
                 stats.scrub_progress = Some(f64::from(permille.unwrap_or(0)) / 1000.0);

@@ -12,6 +12,13 @@ const ROW_COST_BYTES: u64 = 64;
 /// Longest sleep without a check of cancellation.
 pub(super) const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Whether a read has completed a slice of [`SLICE_BYTES`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ThrottleSlice {
+    Continues,
+    Ended,
+}
+
 /// Limits the read rate of one scrub or digest, and checks for its cancellation.
 pub(super) struct ScrubThrottle<'a> {
     /// 0: unlimited.
@@ -31,11 +38,11 @@ impl<'a> ScrubThrottle<'a> {
         }
     }
 
-    /// Accounts for one row or record, and sleeps at the end of a slice. Returns whether it has ended a slice. Idle time earns no burst.
-    pub(super) fn consume(&mut self, bytes: usize) -> io::Result<bool> {
+    /// Accounts for one row or record, and sleeps at the end of a slice. Idle time earns no burst.
+    pub(super) fn consume(&mut self, bytes: usize) -> io::Result<ThrottleSlice> {
         self.slice_bytes += bytes as u64 + ROW_COST_BYTES;
         if self.slice_bytes < SLICE_BYTES {
-            return Ok(false);
+            return Ok(ThrottleSlice::Continues);
         }
         let micros = (self.slice_bytes * 1_000_000).checked_div(self.bytes_per_second);
         let slice_duration = Duration::from_micros(micros.unwrap_or(0));
@@ -45,7 +52,7 @@ impl<'a> ScrubThrottle<'a> {
             if remaining.is_zero() {
                 self.slice_started_at = Instant::now();
                 self.slice_bytes = 0;
-                return Ok(true);
+                return Ok(ThrottleSlice::Ended);
             }
             std::thread::sleep(remaining.min(CANCEL_POLL_INTERVAL));
         }

@@ -61,6 +61,14 @@ pub struct AutopilotStatus {
     pub upgrade: AutopilotUpgradeStatus,
 }
 
+/// What became of a leadership transfer that autopilot planned.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum TransferAttempt {
+    Started,
+    /// It has failed, or its target was unfit.
+    Failed,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct HealthSince {
     healthy: bool,
@@ -105,12 +113,11 @@ impl AutopilotTracker {
         lock(&self.0).operator_choice_until = Some(Instant::now() + OPERATOR_CHOICE_TTL);
     }
 
-    /// Starts the cooldown for a leadership transfer that autopilot is beginning (`succeeded`), or that has failed.
-    pub(crate) fn record_transfer(&self, succeeded: bool) {
-        let cooldown = if succeeded {
-            TRANSFER_COOLDOWN
-        } else {
-            FAILED_TRANSFER_COOLDOWN
+    /// Starts the cooldown for a leadership transfer that autopilot has planned.
+    pub(crate) fn record_transfer(&self, attempt: TransferAttempt) {
+        let cooldown = match attempt {
+            TransferAttempt::Started => TRANSFER_COOLDOWN,
+            TransferAttempt::Failed => FAILED_TRANSFER_COOLDOWN,
         };
         lock(&self.0).no_transfer_before = Some(Instant::now() + cooldown);
     }
@@ -234,10 +241,10 @@ impl AutopilotTracker {
 
         let server = |(id, info): (&u64, &PeerInfo)| {
             let is_leader = *id == view.leader;
-            let (last_term, last_index) = if is_leader {
-                (metrics.vote.leader_id.term, view.last_log_index)
+            let last = if is_leader {
+                Some(LogId::new(metrics.vote.leader_id, view.last_log_index))
             } else {
-                matched_log_id(metrics, *id).map_or((0, 0), |id| (id.leader_id.term, id.index))
+                matched_log_id(metrics, *id)
             };
             let health = state.health.get(id);
             ServerHealth {
@@ -248,8 +255,8 @@ impl AutopilotTracker {
                 alive: view.time_since_contact(*id) <= view.settings().last_contact_threshold,
                 healthy: health.is_some_and(|health| health.healthy),
                 last_contact: view.time_since_contact(*id),
-                last_term,
-                last_index,
+                last_term: last.map_or(0, |last| last.leader_id.term),
+                last_index: last.map_or(0, |last| last.index),
                 stable_for: health
                     .map_or(Duration::ZERO, |health| now.duration_since(health.since)),
             }

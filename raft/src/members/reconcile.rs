@@ -20,6 +20,7 @@ use crate::{
     health::{fetch_health, vitals::FreeSpace},
     members::{
         MembershipManager,
+        autopilot::TransferAttempt,
         plan::{AutopilotAction, AutopilotView, TransferTarget, plan},
         transfer::transfer,
     },
@@ -124,8 +125,11 @@ async fn execute_action(
         return transfer_to_preferred_leader(members, role, to).await;
     }
     tracing::info!(?action, "changing the membership");
-    let MembershipChange { change, retain } = to_membership_change(action);
-    change_membership_with_timeout(members, change, retain, membership_log_id)
+    let MembershipChange {
+        change,
+        former_voters,
+    } = to_membership_change(action);
+    change_membership_with_timeout(members, change, former_voters, membership_log_id)
         .await
         .map_err(AutopilotActionError::Membership)
 }
@@ -138,17 +142,17 @@ async fn transfer_to_preferred_leader(
 ) -> Result<(), AutopilotActionError> {
     let health = fetch_health(&members.cluster, to, members.cluster.timing.heartbeat * 2).await;
     if health.is_some_and(|health| health.stopping || health.damaged) {
-        members.tracker.record_transfer(false);
+        members.tracker.record_transfer(TransferAttempt::Failed);
         return Ok(());
     }
     if health.is_some_and(|health| health.free_space != FreeSpace::Sufficient) {
-        members.tracker.record_transfer(false);
+        members.tracker.record_transfer(TransferAttempt::Failed);
         return Err(AutopilotActionError::PreferredLeaderDiskFull(to));
     }
 
     tracing::info!(to, "another node is the preferred leader");
     // Recorded first: this node may be the leader again before the transfer returns.
-    members.tracker.record_transfer(true);
+    members.tracker.record_transfer(TransferAttempt::Started);
     let deadline = Instant::now() + members.cluster.timing.election_max * 3;
     let result = transfer(
         members,
@@ -158,7 +162,7 @@ async fn transfer_to_preferred_leader(
     )
     .await;
     result.map_err(|error| {
-        members.tracker.record_transfer(false);
+        members.tracker.record_transfer(TransferAttempt::Failed);
         AutopilotActionError::Transfer(error)
     })
 }
@@ -166,14 +170,14 @@ async fn transfer_to_preferred_leader(
 async fn change_membership_with_timeout(
     members: &MembershipManager,
     change: ChangeMembers<u64, PeerInfo>,
-    retain: bool,
+    former_voters: FormerVoters,
     membership_log_id: Option<LogId>,
 ) -> Result<(), MembershipError> {
     // A change that cannot commit must not block the loop from observing later states.
     let timeout = members.cluster.timing.election_max * 5;
     tokio::time::timeout(
         timeout,
-        self::change_membership(members, change, retain, membership_log_id),
+        self::change_membership(members, change, former_voters, membership_log_id),
     )
     .await
     .unwrap_or(Err(MembershipError::NoQuorum))
@@ -196,11 +200,17 @@ fn next_action(members: &MembershipManager) -> Option<(AutopilotAction, Option<L
     Some((plan(&view)?, membership_log_id))
 }
 
+/// What a membership change does with the voters that lose their vote.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FormerVoters {
+    KeepAsLearners,
+    Remove,
+}
+
 /// An [`AutopilotAction`] in openraft's form.
 struct MembershipChange {
     change: ChangeMembers<u64, PeerInfo>,
-    /// Whether voters that lose their vote remain as learners.
-    retain: bool,
+    former_voters: FormerVoters,
 }
 
 fn to_membership_change(action: AutopilotAction) -> MembershipChange {
@@ -209,46 +219,47 @@ fn to_membership_change(action: AutopilotAction) -> MembershipChange {
         // An empty change moves openraft from the joint configuration to its second half. A node that loses its vote remains as a learner, since it is no longer known whether it was meant to leave; a replaced one is dropped next.
         AutopilotAction::FinishJoint | AutopilotAction::Transfer(_) => MembershipChange {
             change: ChangeMembers::AddVoterIds(BTreeSet::new()),
-            retain: true,
+            former_voters: FormerVoters::KeepAsLearners,
         },
         AutopilotAction::DropLearner(id) | AutopilotAction::RemoveDead { id, voter: false } => {
             MembershipChange {
                 change: ChangeMembers::RemoveNodes(set(vec![id])),
-                retain: true,
+                former_voters: FormerVoters::KeepAsLearners,
             }
         }
         AutopilotAction::RemoveVoters(ids) => MembershipChange {
             change: ChangeMembers::RemoveVoters(set(ids)),
-            retain: false,
+            former_voters: FormerVoters::Remove,
         },
         AutopilotAction::RemoveDead { id, voter: true } => MembershipChange {
             change: ChangeMembers::RemoveVoters(set(vec![id])),
-            retain: false,
+            former_voters: FormerVoters::Remove,
         },
         AutopilotAction::Promote { id, replaces } => MembershipChange {
             change: ChangeMembers::Batch(vec![
                 ChangeMembers::AddVoterIds(set(vec![id])),
                 ChangeMembers::RemoveVoters(set(replaces)),
             ]),
-            retain: false,
+            former_voters: FormerVoters::Remove,
         },
         AutopilotAction::Reshape { promote, demote } => MembershipChange {
             change: ChangeMembers::Batch(vec![
                 ChangeMembers::AddVoterIds(set(promote)),
                 ChangeMembers::RemoveVoters(set(demote)),
             ]),
-            retain: true,
+            former_voters: FormerVoters::KeepAsLearners,
         },
     }
 }
 
-/// Proposes one change and waits until it is committed. If `membership_log_id` is given, the change fails unless that is the latest membership. With `retain`, voters that lose their vote remain as learners.
+/// Proposes one change and waits until it is committed. If `membership_log_id` is given, the change fails unless that is the latest membership.
 pub(crate) async fn change_membership(
     members: &MembershipManager,
     change: ChangeMembers<u64, PeerInfo>,
-    retain: bool,
+    former_voters: FormerVoters,
     membership_log_id: Option<LogId>,
 ) -> Result<(), MembershipError> {
+    let retain = former_voters == FormerVoters::KeepAsLearners;
     let preconditions = membership_log_id.map(|id| Precondition::LastMembershipLogId {
         last_membership_log_id: Some(id),
     });
@@ -328,7 +339,7 @@ pub(crate) async fn remove_members(
                 ChangeMembers::RemoveNodes(learners),
                 ChangeMembers::RemoveVoters(voters),
             ]);
-            change_membership(members, batch, false, membership_log_id).await
+            change_membership(members, batch, FormerVoters::Remove, membership_log_id).await
         }
     })
     .await
@@ -380,7 +391,7 @@ pub(crate) async fn set_non_voter(
             change_membership(
                 members,
                 ChangeMembers::Batch(batch),
-                true,
+                FormerVoters::KeepAsLearners,
                 membership_log_id,
             )
             .await

@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
-    members::{MembershipManager, reconcile},
+    members::{
+        MembershipManager,
+        reconcile::{self, FormerVoters},
+    },
     net::{PeerCall, PeerCallError, PeerReply},
     types::{PeerInfo, error::MembershipError, proto::PeerProto},
 };
@@ -115,7 +118,9 @@ impl MembershipManager {
             }
 
             let change = openraft::ChangeMembers::SetNodes(BTreeMap::from([(id, info)]));
-            match reconcile::change_membership(self, change, true, membership_log_id).await {
+            let former_voters = FormerVoters::KeepAsLearners;
+            match reconcile::change_membership(self, change, former_voters, membership_log_id).await
+            {
                 // Another change is in progress; the caller's timeout bounds the wait for it.
                 Err(MembershipError::InProgress) => {
                     tokio::time::sleep(Duration::from_millis(20)).await;

@@ -35,7 +35,7 @@ use super::{
 use crate::{
     net::error::PeerError,
     process::lock,
-    types::{AppendRequest, AppendResult, RpcError},
+    types::{AppendRequest, AppendResult, RpcError, ids::LogIndex},
 };
 
 const MAX_IN_FLIGHT_REQUESTS: usize = 64;
@@ -57,12 +57,12 @@ struct Acknowledgment {
 }
 
 impl AckedIndex {
-    fn record(&self, term: u64, index: u64) {
+    fn record(&self, term: u64, LogIndex(index): LogIndex) {
         let mut acked = lock(&self.0);
         *acked = (*acked).max(Acknowledgment { term, index });
     }
 
-    fn covers(&self, term: u64, index: u64) -> bool {
+    fn covers(&self, term: u64, LogIndex(index): LogIndex) -> bool {
         let acked = *lock(&self.0);
         acked.term == term && index <= acked.index
     }
@@ -295,7 +295,7 @@ where
                 Poll::Ready(None)
             }
             Poll::Ready(Some(Ok(Err(StreamAppendError::Conflict(id)))))
-                if this.channel.acked.covers(this.term, id.index) =>
+                if this.channel.acked.covers(this.term, LogIndex(id.index)) =>
             {
                 this.ended = true;
                 this.channel.connection = None;
@@ -306,7 +306,7 @@ where
             }
             Poll::Ready(Some(Ok(response))) => {
                 if let Ok(Some(id)) = &response {
-                    this.channel.acked.record(this.term, id.index);
+                    this.channel.acked.record(this.term, LogIndex(id.index));
                 }
                 // After a conflict or a higher vote, the peer accepts no more requests in this session.
                 this.ended = response.is_err();

@@ -22,7 +22,11 @@ use super::{
 use crate::{
     disk::state::snapshot::{SnapshotCounters, increment},
     process::{IdMap, lock},
-    types::{Vote, error::error_chain},
+    types::{
+        Vote,
+        error::error_chain,
+        ids::{LogIndex, RaftId},
+    },
 };
 
 /// Connections to every member, shared by openraft's clients and by this crate's own calls.
@@ -36,7 +40,7 @@ pub(crate) struct PeerLinks {
     pub(super) response_timeout: Duration,
     closing: CancellationToken,
     /// Index of the snapshot that is being sent to each member.
-    snapshots_in_flight: Mutex<IdMap<u64>>,
+    snapshots_in_flight: Mutex<IdMap<LogIndex>>,
     /// Why the last snapshot for a member was not sent.
     last_snapshot_errors: Mutex<IdMap<String>>,
     pub(super) counters: Arc<SnapshotCounters>,
@@ -84,12 +88,16 @@ impl PeerLinks {
     }
 
     /// Index of the snapshot that is being sent to member `id`.
-    pub(crate) fn snapshots_in_flight(&self, id: u64) -> Option<u64> {
-        lock(&self.snapshots_in_flight).get(&id).copied()
+    pub(crate) fn snapshots_in_flight(&self, id: RaftId) -> Option<LogIndex> {
+        lock(&self.snapshots_in_flight).get(&id.0).copied()
     }
 
-    pub(super) fn begin_snapshot_send(self: &Arc<Self>, id: u64, index: u64) -> SnapshotSendGuard {
-        lock(&self.snapshots_in_flight).insert(id, index);
+    pub(super) fn begin_snapshot_send(
+        self: &Arc<Self>,
+        id: RaftId,
+        index: LogIndex,
+    ) -> SnapshotSendGuard {
+        lock(&self.snapshots_in_flight).insert(id.0, index);
         SnapshotSendGuard {
             links: Arc::clone(self),
             id,
@@ -141,15 +149,15 @@ impl PeerLinks {
 /// Marks a snapshot transfer to a member as in flight until dropped.
 pub(super) struct SnapshotSendGuard {
     links: Arc<PeerLinks>,
-    id: u64,
-    index: u64,
+    id: RaftId,
+    index: LogIndex,
 }
 
 impl SnapshotSendGuard {
     pub(super) fn record_result(&self, result: &Result<Vote, impl Error>) {
         let counters = &self.links.counters;
-        let node = self.id;
-        let index = self.index;
+        let RaftId(node) = self.id;
+        let LogIndex(index) = self.index;
         match result {
             Ok(_) => {
                 increment(&counters.sent, 1);
@@ -172,6 +180,6 @@ impl SnapshotSendGuard {
 
 impl Drop for SnapshotSendGuard {
     fn drop(&mut self) {
-        lock(&self.links.snapshots_in_flight).remove(&self.id);
+        lock(&self.links.snapshots_in_flight).remove(&self.id.0);
     }
 }

@@ -34,7 +34,9 @@ use super::{
 use crate::{
     disk::{log::LogStore, state::SnapshotDir},
     types::{
-        AppendRequest, AppendResult, PeerInfo, RpcError, TypeConfig, Vote, error::error_chain,
+        AppendRequest, AppendResult, PeerInfo, RpcError, TypeConfig, Vote,
+        error::error_chain,
+        ids::{LogIndex, RaftId},
     },
 };
 
@@ -295,7 +297,8 @@ impl NetSnapshot<TypeConfig> for RaftPeerClient {
             return Err(unexpected_response_error().into());
         };
         let links = self.links.clone().ok_or_else(no_network_error)?;
-        let send_guard = links.begin_snapshot_send(self.id, local_snapshot.index());
+        let send_guard =
+            links.begin_snapshot_send(RaftId(self.id), LogIndex(local_snapshot.index()));
         links.announce_commit_index(Some(local_snapshot.index()));
         let sent = tokio::select! {
             sent = Box::pin(send(&links.dialer, self.id, vote, local_snapshot, &links.counters)) => sent,

@@ -302,7 +302,7 @@ impl Dialer {
         let hello = Hello {
             purpose: purpose.to_u32(),
             epoch: Some(epoch.0),
-            ..new_hello(&identity.cluster_id, identity.raft_id, id)
+            ..new_hello(identity, id)
         };
         let (connection, welcome) = self.handshake(id, &hello).await?;
         if welcome.refused.is_empty() {
@@ -358,12 +358,12 @@ async fn exchange_hello(connection: &mut PeerConnection, hello: &Hello) -> io::R
     HelloReply::decode(response.body).map_err(io::Error::other)
 }
 
-/// The first message from node `from` to node `to`, with no purpose set.
-pub(crate) fn new_hello(cluster_id: &[u8; 16], from: u64, to: u64) -> Hello {
+/// The first message from the node `sender` to node `to`, with no purpose set.
+pub(crate) fn new_hello(sender: &RaftIdentity, to: u64) -> Hello {
     Hello {
         protocol: PROTOCOL,
-        cluster_id: cluster_id.to_vec(),
-        from,
+        cluster_id: sender.cluster_id.to_vec(),
+        from: sender.raft_id,
         to,
         ..Hello::default()
     }

@@ -122,7 +122,7 @@ impl RecoveryPort<'_> {
         let inquiry = Hello {
             inquiry: true,
             committed: own_report.committed,
-            ..new_hello(&identity.cluster_id, identity.raft_id, id)
+            ..new_hello(identity, id)
         };
         let (_, welcome) = dialer.handshake(id, &inquiry).await?;
         welcome.report.ok_or(InquiryError::Unsupported)

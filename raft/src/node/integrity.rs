@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::Raft;
 use crate::{
-    integrity::{ClusterVerification, IntegrityStats, ScrubOptions, VerifySpeed},
+    integrity::{ClusterVerification, IntegrityStats, ScrubOptions, VerifyScope, VerifySpeed},
     types::damage::Damage,
 };
 
@@ -30,6 +30,7 @@ impl Raft {
     ///
     /// Returns at most a few election timeouts after `deadline`; members that have not finished by then are reported as incomplete.
     pub async fn verify(&self, speed: VerifySpeed, deadline: Instant) -> ClusterVerification {
-        Box::pin(self.0.integrity.verify(true, speed, deadline.into())).await
+        let scope = VerifyScope::DigestAndScrub;
+        Box::pin(self.0.integrity.verify(scope, speed, deadline.into())).await
     }
 }

@@ -38,8 +38,8 @@ use crate::{
     node::{RaftOptions, start::RaftTransport},
     process::{fail, runtime::random},
     types::{
-        LogId, Membership, RaftEntry, Vote, damage::DamageKind, epoch::Epoch, error::error_chain,
-        log_id, proto::log_id_to_proto,
+        LeaderId, LogId, Membership, RaftEntry, Vote, damage::DamageKind, epoch::Epoch,
+        error::error_chain, proto::log_id_to_proto,
     },
 };
 
@@ -396,7 +396,13 @@ impl QuorumRecovery<'_> {
             .map(|(_, info)| info.name.clone())
             .collect();
         let entry = RaftEntry {
-            log_id: log_id(term, own_id, index),
+            log_id: LogId::new(
+                LeaderId {
+                    term,
+                    node_id: own_id,
+                },
+                index,
+            ),
             payload: EntryPayload::Membership(membership),
         };
         let appended = log.blocking_append([entry]).await;

@@ -11,6 +11,7 @@ pub(crate) mod epoch;
 pub(crate) mod error;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
+pub(crate) mod ids;
 pub(crate) mod proto;
 pub(crate) mod restore;
 
@@ -82,7 +83,8 @@ pub(crate) type RpcError = openraft::errors::RPCError<TypeConfig>;
 pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
 pub(crate) type AppendResult = openraft::raft::StreamAppendResult<TypeConfig>;
 
-/// Builds a log ID from its parts.
+/// Builds a log ID from its parts. Only for tests: the three numbers are easily swapped.
+#[cfg(any(test, feature = "fuzz"))]
 pub(crate) fn log_id(term: u64, node: u64, index: u64) -> LogId {
     LogId::new(
         LeaderId {

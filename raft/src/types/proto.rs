@@ -13,7 +13,7 @@ use prost::Message;
 
 use crate::types::{
     LeaderId, LogId, Membership, PeerInfo, RaftEntry, StoredMembership, Vote,
-    command::EncodedCommand, log_id,
+    command::EncodedCommand,
 };
 
 /// Why a message does not convert to a valid value.
@@ -49,7 +49,11 @@ impl From<&LogId> for LogIdProto {
 
 impl From<LogIdProto> for LogId {
     fn from(id: LogIdProto) -> Self {
-        log_id(id.term, id.node, id.index)
+        let leader = LeaderId {
+            term: id.term,
+            node_id: id.node,
+        };
+        Self::new(leader, id.index)
     }
 }
 
@@ -334,7 +338,7 @@ pub(crate) mod tests {
             any_membership().prop_map(EntryPayload::Membership),
         ];
         (any::<(u64, u64, u64)>(), payload).prop_map(|((term, node, index), payload)| RaftEntry {
-            log_id: log_id(term, node, index),
+            log_id: crate::types::log_id(term, node, index),
             payload,
         })
     }

@@ -83,6 +83,14 @@ struct LastFinishedBatch {
     changed: Notify,
 }
 
+/// The result of passing a command to openraft.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Submission {
+    Accepted,
+    /// Nothing was written.
+    RaftStopped,
+}
+
 /// Submits proposals to openraft in batches. Clones share it.
 #[derive(Clone)]
 pub(crate) struct WriteBatcher {
@@ -91,7 +99,7 @@ pub(crate) struct WriteBatcher {
 }
 
 impl WriteBatcher {
-    /// Spawns the task that passes proposals to `submit`, which returns whether Raft still accepts them. `flush_progress` changes with every sync of the log. Up to `capacity` proposals are queued, and each waits for the log at most `max_delay`.
+    /// Spawns the task that passes proposals to `submit`. `flush_progress` changes with every sync of the log. Up to `capacity` proposals are queued, and each waits for the log at most `max_delay`.
     pub(crate) fn spawn<F>(
         submit: impl Fn(EncodedCommand, ProposalResponder) -> F + Send + Sync + 'static,
         flush_progress: watch::Receiver<FlushProgress>,
@@ -100,7 +108,7 @@ impl WriteBatcher {
         tasks: &TaskSupervisor,
     ) -> Self
     where
-        F: Future<Output = bool> + Send,
+        F: Future<Output = Submission> + Send,
     {
         let (queue, proposals) = mpsc::channel(capacity);
         let finished = Arc::<LastFinishedBatch>::default();
@@ -182,7 +190,7 @@ async fn run<F>(
     finished: &LastFinishedBatch,
     max_delay: Duration,
 ) where
-    F: Future<Output = bool> + Send,
+    F: Future<Output = Submission> + Send,
 {
     let mut pending = Vec::new();
     let mut in_flight = InFlightBatches::default();
@@ -204,7 +212,7 @@ async fn run<F>(
             if claimed.is_err() {
                 continue;
             }
-            if !submit(proposal.command, proposal.responder).await {
+            if submit(proposal.command, proposal.responder).await == Submission::RaftStopped {
                 // Raft has stopped permanently, so later proposals would fail too.
                 proposal.state.store(CANCELLED, Ordering::Release);
                 return;
@@ -317,10 +325,11 @@ mod tests {
             let (flush_progress, progress) = watch::channel(FlushProgress::default());
             let batcher = WriteBatcher::spawn(
                 move |command, responder| {
-                    if takes {
-                        lock(&submitted).push((command, responder));
+                    if !takes {
+                        return std::future::ready(Submission::RaftStopped);
                     }
-                    std::future::ready(takes)
+                    lock(&submitted).push((command, responder));
+                    std::future::ready(Submission::Accepted)
                 },
                 progress,
                 QUEUE,

@@ -28,7 +28,9 @@ use crate::{
         command::{Applied, Command, EncodedCommand},
         error::ProposeError,
     },
-    writes::batcher::{ProposalQueueError, ProposalTicket, RaftStoppedError, WriteBatcher},
+    writes::batcher::{
+        ProposalQueueError, ProposalTicket, RaftStoppedError, Submission, WriteBatcher,
+    },
 };
 
 /// Maximum total size of the commands proposed here that await their outcome. Further proposals get `Busy`.
@@ -63,7 +65,12 @@ impl CommandProposer {
         let batcher = WriteBatcher::spawn(
             move |command, responder| {
                 let core = raft_core.clone();
-                async move { core.client_write_ff(command, Some(responder)).await.is_ok() }
+                async move {
+                    match core.client_write_ff(command, Some(responder)).await {
+                        Ok(_) => Submission::Accepted,
+                        Err(_) => Submission::RaftStopped,
+                    }
+                }
             },
             cluster.log.progress(),
             MAX_PERMITS,

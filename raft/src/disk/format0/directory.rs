@@ -24,7 +24,7 @@ use crate::{
         },
         state::{StatePosition, current_generation, generation_dir, read_position},
     },
-    types::{LogId, Membership, RaftEntry, log_id},
+    types::{LeaderId, LogId, Membership, RaftEntry},
 };
 
 /// Supported layouts of the state. It is 2 once idempotency records expire by time.
@@ -132,8 +132,9 @@ pub(crate) fn newest_snapshot(dir: &Path) -> io::Result<Option<(LogId, PathBuf)>
         let name = entry.file_name();
         let name = name.to_string_lossy();
         let numbers: Result<Vec<u64>, _> = name.split('-').map(str::parse).collect();
-        if let Ok(&[index, term, node]) = numbers.as_deref() {
-            newest = newest.max(Some((log_id(term, node, index), entry.path())));
+        if let Ok(&[index, term, node_id]) = numbers.as_deref() {
+            let id = LogId::new(LeaderId { term, node_id }, index);
+            newest = newest.max(Some((id, entry.path())));
         }
     }
     Ok(newest)

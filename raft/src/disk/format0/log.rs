@@ -16,6 +16,7 @@ use crate::{
     },
     types::{
         LogId, RaftEntry,
+        ids::LogIndex,
         proto::{EntryProto, entry_from_proto},
     },
 };
@@ -43,7 +44,7 @@ pub(super) fn read(path: &Path, owner: &[u8], from: u64) -> io::Result<Format0Lo
     database::check_owner(&db, &[1], owner)?;
     let purged = database::read_log_id(&db, b"purged")?;
     let first = purged.map_or(0, |id| id.index.saturating_add(1));
-    check_trailer(&db, batches, first)?;
+    check_trailer(&db, batches, LogIndex(first))?;
     check_truncations(&db)?;
     let entries = read_entries(&db, first.max(from))?;
     Ok(Format0Log { purged, entries })
@@ -105,7 +106,7 @@ fn check_witness(path: &Path, batches: u64) -> io::Result<()> {
 }
 
 /// Compares the log with its `trailer` row, which begins with four `u64 BE`: batch number, index after the last entry, first index, number of truncations. The earliest builds wrote no trailer.
-fn check_trailer(db: &DB, batches: u64, first: u64) -> io::Result<()> {
+fn check_trailer(db: &DB, batches: u64, LogIndex(first): LogIndex) -> io::Result<()> {
     let Some([number, next, trailer_first, truncations]) = read_meta(db, b"trailer", parse_u64s)?
     else {
         return Ok(());

@@ -30,6 +30,7 @@ use crate::{
     },
     types::{
         command::{Applied, ApplyOutcome, Command, CommandError, EncodedCommand},
+        ids::LogIndex,
         restore::StagedRestore,
     },
 };
@@ -61,7 +62,7 @@ struct RequestAppliedAt {
 }
 
 impl RequestAppliedAt {
-    fn is_in_idempotency_window(self, index: u64, clock_ms: u64) -> bool {
+    fn is_in_idempotency_window(self, LogIndex(index): LogIndex, clock_ms: u64) -> bool {
         let distance = index.saturating_sub(self.index);
         match self.clock_ms {
             None => distance < PRE_WINDOW_ENTRIES,
@@ -109,7 +110,8 @@ pub(super) fn replay(directory: &Format0Directory) -> io::Result<ReplayedChanges
 
         let id = std::mem::take(&mut command.request_id);
         let applied_at = requests.get(&id).copied().flatten();
-        if applied_at.is_some_and(|applied_at| applied_at.is_in_idempotency_window(index, clock_ms))
+        if let Some(applied_at) = applied_at
+            && applied_at.is_in_idempotency_window(LogIndex(index), clock_ms)
         {
             continue;
         }

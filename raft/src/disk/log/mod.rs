@@ -58,6 +58,7 @@ use crate::{
     types::{
         LogId, RaftEntry, Vote,
         error::{OpenError, REJOIN_ADVICE},
+        ids::LogIndex,
     },
 };
 
@@ -110,7 +111,7 @@ impl LogWriter {
             removals: 0,
             tail: LogTail::default(),
             sizes: durable.map_or_else(LogSizeIndex::default, |last| {
-                LogSizeIndex::new(first, last, stored_bytes)
+                LogSizeIndex::new(first..=last, stored_bytes)
             }),
             pending_appends: VecDeque::new(),
             durable_index: durable,
@@ -391,7 +392,7 @@ impl LogStore {
         instruments().log_entries.increment(entries.len() as u64);
         for entry in entries {
             let bytes = approximate_size(&entry) as u64 + std::mem::take(&mut overhead);
-            writer.sizes.append(entry.log_id.index, bytes);
+            writer.sizes.append(LogIndex(entry.log_id.index), bytes);
         }
         writer.advance_durable(durable_change, TAIL_BYTES);
         Ok(())

@@ -3,7 +3,13 @@
 //! Invariants
 //! - Nothing after the given end is read, not even by the kernel's read-ahead: those pages may be being written with direct I/O, and a cached copy of them would be stale.
 
-use std::{fs::File, io, ops::Range, os::unix::fs::FileExt, path::Path};
+use std::{
+    fs::File,
+    io,
+    ops::{Range, RangeTo},
+    os::unix::fs::FileExt,
+    path::Path,
+};
 
 use super::record::{self, HEADER_BYTES, LogRecordHeader, PAGE_BYTES};
 use crate::{disk::keys, types::RaftEntry};
@@ -24,11 +30,11 @@ pub(super) struct SegmentReader {
 }
 
 impl SegmentReader {
-    /// Opens `segment` to be read up to byte `end`, or to the end of its file.
-    pub(super) fn open(dir: &Path, segment: u64, end: u64) -> io::Result<Self> {
+    /// Opens `segment` to be read within `bytes`, or to the end of its file.
+    pub(super) fn open(dir: &Path, segment: u64, bytes: RangeTo<u64>) -> io::Result<Self> {
         let file = File::open(dir.join(keys::segment_file(segment)))?;
         rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random)?;
-        let end = end.min(file.metadata()?.len());
+        let end = bytes.end.min(file.metadata()?.len());
         Ok(Self {
             file,
             segment,

@@ -53,7 +53,7 @@ fn scan(dir: &Path) -> io::Result<RecoveredLog> {
         if !numbers.contains(&number) {
             return Err(damaged_error(number, "the file is missing"));
         }
-        SegmentReader::open(dir, number, u64::MAX)
+        SegmentReader::open(dir, number, ..u64::MAX)
     };
 
     // The newest segment may have no intact record yet. The log then ends in the previous one.

@@ -135,7 +135,7 @@ fn verify_segment(
     let evict = || rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
     evict()?;
 
-    let mut reader = SegmentReader::open(&segments.dir, segment.number, segment.end_offset)?;
+    let mut reader = SegmentReader::open(&segments.dir, segment.number, ..segment.end_offset)?;
     let mut offset = 0;
     let mut next_index = segment.first_index;
     while let Some(header) = reader.read_header(offset)? {

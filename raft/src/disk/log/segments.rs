@@ -116,7 +116,7 @@ impl Segments {
         let live = lock(&self.files).live.clone();
         for segment in live.iter().rev() {
             if segment.first_index <= indexes.start {
-                return SegmentReader::open(&self.dir, segment.number, segment.end_offset)?
+                return SegmentReader::open(&self.dir, segment.number, ..segment.end_offset)?
                     .read_entries(indexes, max_bytes);
             }
             indexes.end = indexes.end.min(segment.first_index);

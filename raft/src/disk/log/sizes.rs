@@ -2,7 +2,9 @@
 //!
 //! In: the size of every appended entry. Out: sums, accurate to about [`MARK_INTERVAL_BYTES`]. The bytes that existed at start-up are spread evenly over their entries.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, ops::RangeInclusive};
+
+use crate::types::ids::LogIndex;
 
 /// Bytes of log between two marks.
 const MARK_INTERVAL_BYTES: u64 = 1 << 20;
@@ -24,8 +26,9 @@ pub(super) struct LogSizeIndex {
 }
 
 impl LogSizeIndex {
-    /// A log whose entries `first..=last` hold `bytes`.
-    pub(super) fn new(first: u64, last: u64, bytes: u64) -> Self {
+    /// A log whose entries at `indexes` hold `bytes`.
+    pub(super) fn new(indexes: RangeInclusive<u64>, bytes: u64) -> Self {
+        let (first, last) = indexes.into_inner();
         let before = first.saturating_sub(1);
         let marks = if last > before {
             VecDeque::from([
@@ -47,7 +50,7 @@ impl LogSizeIndex {
         }
     }
 
-    pub(super) fn append(&mut self, index: u64, bytes: u64) {
+    pub(super) fn append(&mut self, LogIndex(index): LogIndex, bytes: u64) {
         if self.marks.is_empty() {
             self.marks.push_back(Mark {
                 index: index.saturating_sub(1),
@@ -146,7 +149,7 @@ mod tests {
 
     #[test]
     fn what_was_there_is_spread_evenly() {
-        let sizes = LogSizeIndex::new(101, 200, 1000);
+        let sizes = LogSizeIndex::new(101..=200, 1000);
         assert_eq!(sizes.bytes_after(100), 1000);
         assert_eq!(sizes.bytes_after(150), 500);
         assert_eq!(sizes.bytes_after(200), 0);
@@ -169,7 +172,7 @@ mod tests {
             let mut sizes = LogSizeIndex::default();
             let mut all: Vec<(u64, u64)> = (1..).zip(entries.iter().copied()).collect();
             for (index, bytes) in &all {
-                sizes.append(*index, *bytes);
+                sizes.append(LogIndex(*index), *bytes);
             }
             let last = (all.len() as u64).saturating_sub(cut);
             if cut > 0 && last > purged {

@@ -32,6 +32,7 @@ use crate::{
         change::{AppliedChange, ChangeStreamBatch, ChangesError, KeyEffect, timeline_id},
         command::{Command, Op},
         epoch::Epoch,
+        ids::LogIndex,
         payload_size,
         proto::LogIdProto,
     },
@@ -169,15 +170,16 @@ impl RaftState {
         };
 
         let state = Arc::clone(self);
-        let changes =
-            run_blocking_io(move || Ok(state.changes_from_entries(after, term, &entries)));
+        let changes = run_blocking_io(move || {
+            Ok(state.changes_from_entries(LogIndex(after), term, &entries))
+        });
         changes.await.map_err(to_changes_error)?
     }
 
     /// Converts `entries` to changes. They follow the entry at `after`, whose term is `term`. Blocks.
     fn changes_from_entries(
         &self,
-        after: u64,
+        LogIndex(after): LogIndex,
         term: u64,
         entries: &[RaftEntry],
     ) -> Result<ChangeStreamBatch, ChangesError> {

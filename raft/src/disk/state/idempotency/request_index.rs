@@ -31,6 +31,13 @@ pub(super) struct RequestIndex {
     hasher: RandomState,
 }
 
+/// A decoded element of [`RequestIndex::links`].
+struct ChainLink {
+    fingerprint: u64,
+    /// Log entries back to the previous command in the same bucket; 0: there is none.
+    distance: u64,
+}
+
 /// A command's log index was not higher than all earlier ones.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct OutOfOrderError;
@@ -75,7 +82,10 @@ impl RequestIndex {
         let mut next = self.head(bucket);
         let chain = iter::from_fn(move || {
             let index = next.filter(|index| self.is_in_window(*index))?;
-            let (fingerprint, distance) = self.link(index);
+            let ChainLink {
+                fingerprint,
+                distance,
+            } = self.link(index);
             next = if distance > 0 {
                 index.checked_sub(distance)
             } else {
@@ -111,12 +121,14 @@ impl RequestIndex {
         (index % self.links.len() as u64) as usize
     }
 
-    /// Returns the fingerprint and the distance stored for `index`.
     #[expect(clippy::indexing_slicing, reason = "a remainder")]
-    fn link(&self, index: u64) -> (u64, u64) {
+    fn link(&self, index: u64) -> ChainLink {
         let [a, b, c, d, e] = self.links[self.ring_slot(index)];
         let link = u64::from_le_bytes([a, b, c, d, e, 0, 0, 0]);
-        (link >> DISTANCE_BITS, link % MAX_WINDOW)
+        ChainLink {
+            fingerprint: link >> DISTANCE_BITS,
+            distance: link % MAX_WINDOW,
+        }
     }
 }
 
