@@ -16,12 +16,14 @@ use super::{
 };
 use crate::{
     net::{
-        CheckReply, CheckVerdict, PeerCall, PeerReply, PollCheckCall, StartCheckCall, UNKNOWN_CALL,
+        CheckReply, CheckVerdict, PeerCall, PeerCallError, PeerReply, PollCheckCall,
+        StartCheckCall, UNKNOWN_CALL,
     },
     process::{
         lock,
         runtime::{Instant, random},
     },
+    types::error::error_chain,
 };
 
 /// Election timeouts for which a member may fail to respond to polls.
@@ -30,6 +32,22 @@ const UNRESPONSIVE_ELECTION_TIMEOUTS: u32 = 5;
 const PERIODIC_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// A periodic comparison that this node could not take part in is retried after this delay, or after the interval if that is shorter.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
+
+/// What each member does in a verification.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum VerifyScope {
+    DigestOnly,
+    DigestAndScrub,
+}
+
+/// Why a member did not respond to a call of a verification.
+#[derive(Debug, thiserror::Error)]
+enum MemberCallError {
+    #[error("this node has no cluster network")]
+    NoNetwork,
+    #[error("it is unreachable")]
+    Unreachable(#[source] PeerCallError),
+}
 
 /// One member in a verification.
 struct VerificationParticipant {
@@ -88,7 +106,9 @@ impl IntegrityMonitor {
                 .await;
             let previous_comparison = *lock(&self.last_comparison_at);
             let deadline = Instant::now() + PERIODIC_TIMEOUT;
-            let verification = self.verify(false, VerifySpeed::Throttled, deadline).await;
+            let verification = self
+                .verify(VerifyScope::DigestOnly, VerifySpeed::Throttled, deadline)
+                .await;
             let index = verification.index;
             let healthy = verification.is_healthy();
             tracing::info!(index, healthy, "digest comparison finished");
@@ -99,17 +119,17 @@ impl IntegrityMonitor {
         }
     }
 
-    /// See [`crate::Raft::verify`]. Without `scrub` the members only compute digests.
+    /// See [`crate::Raft::verify`].
     pub(crate) async fn verify(
         self: &Arc<Self>,
-        scrub: bool,
+        scope: VerifyScope,
         speed: VerifySpeed,
         deadline: Instant,
     ) -> ClusterVerification {
         let verification_id = (u128::from(random()) << 64 | u128::from(random() | 1)).to_ne_bytes();
         let start = StartCheckCall {
             round: verification_id.to_vec(),
-            scrub,
+            scrub: scope == VerifyScope::DigestAndScrub,
             throttled: speed == VerifySpeed::Throttled,
         };
         let mut members = self.participants();
@@ -202,7 +222,8 @@ impl IntegrityMonitor {
                 VerifyStatus::Unsupported,
                 "its version cannot verify its data; upgrade it".to_owned(),
             ),
-            Ok(PeerReply::Failed(reason)) | Err(reason) => (VerifyStatus::Incomplete, reason),
+            Ok(PeerReply::Failed(reason)) => (VerifyStatus::Incomplete, reason),
+            Err(error) => (VerifyStatus::Incomplete, error_chain(&error)),
             Ok(_) => (VerifyStatus::Incomplete, "unexpected response".to_owned()),
         };
         member.set_status(ParticipantPhase::Excluded, status, detail);
@@ -233,7 +254,8 @@ impl IntegrityMonitor {
             {
                 return;
             }
-            Ok(PeerReply::Failed(reason)) | Err(reason) => reason,
+            Ok(PeerReply::Failed(reason)) => reason,
+            Err(error) => error_chain(&error),
             Ok(_) => "unexpected response".to_owned(),
         };
 
@@ -248,13 +270,17 @@ impl IntegrityMonitor {
         if let Err(error) = self.poll_member(id, verdict).await {
             tracing::warn!(
                 node = id,
-                %error,
+                error = %error_chain(&error),
                 "a member did not receive the result of a digest comparison"
             );
         }
     }
 
-    async fn poll_member(&self, id: u64, poll: &PollCheckCall) -> Result<PeerReply, String> {
+    async fn poll_member(
+        &self,
+        id: u64,
+        poll: &PollCheckCall,
+    ) -> Result<PeerReply, MemberCallError> {
         if id == self.cluster.raft_id {
             return Ok(self.poll_check(poll.clone()));
         }
@@ -262,11 +288,11 @@ impl IntegrityMonitor {
             .await
     }
 
-    async fn call_member(&self, id: u64, call: PeerCall) -> Result<PeerReply, String> {
+    async fn call_member(&self, id: u64, call: PeerCall) -> Result<PeerReply, MemberCallError> {
         let links = self.cluster.links.as_ref();
-        let link = links.ok_or("this node has no cluster network")?.control(id);
+        let link = links.ok_or(MemberCallError::NoNetwork)?.control(id);
         let reply = link.call(call, self.election_timeouts(2)).await;
-        reply.map_err(|error| format!("it is unreachable: {error}"))
+        reply.map_err(MemberCallError::Unreachable)
     }
 }
 

@@ -4,7 +4,10 @@ use std::{io, sync::Arc, time::Duration};
 
 use tokio::time::sleep_until;
 
-use super::{IntegrityMonitor, throttle::ScrubThrottle};
+use super::{
+    IntegrityMonitor,
+    throttle::{ScrubThrottle, ThrottleSlice},
+};
 use crate::{
     disk::state::snapshot::run_blocking_io,
     health::vitals::FreeSpace,
@@ -12,7 +15,10 @@ use crate::{
         lock, now_ms,
         runtime::{Instant, random},
     },
-    types::damage::{Damage, DamageKind, damage_reason},
+    types::{
+        damage::{Damage, DamageKind, damage_reason},
+        error::error_chain,
+    },
 };
 
 /// The first periodic run begins after 50 to 100 % of this delay: a node may never run for a whole interval, and its files may have changed while it was stopped.
@@ -71,7 +77,9 @@ impl IntegrityMonitor {
                 Ok(ScrubReport { bytes, damage }) => {
                     tracing::info!(bytes, damaged = damage.is_some(), "scrub finished");
                 }
-                Err(error) => tracing::warn!(%error, "the scrub did not finish"),
+                Err(error) => {
+                    tracing::warn!(error = %error_chain(&error), "the scrub did not finish")
+                }
             }
             last_run = Some(Instant::now());
         }
@@ -142,7 +150,7 @@ impl IntegrityMonitor {
         let mut reported_bytes = 0;
         let mut on_read = |read: usize| {
             bytes += read as u64;
-            if throttle.consume(read)? {
+            if throttle.consume(read)? == ThrottleSlice::Ended {
                 let permille = u32::try_from(bytes * 1000 / total.max(bytes).max(1));
                 let mut stats = lock(&self.stats);
                 stats.scrub_progress = Some(f64::from(permille.unwrap_or(0)) / 1000.0);

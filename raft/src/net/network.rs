@@ -26,14 +26,18 @@ use openraft::{
 
 use super::{
     append::{AppendChannel, AppendClientSession, ROLLED_BACK_MESSAGE},
-    control::{PeerCallError, error_chain},
+    control::PeerCallError,
     links::PeerLinks,
     snapshot::{SnapshotSendError, send},
     wire::{AppendCall, ConnectionPurpose, PeerCall, PeerReply, TransferResult},
 };
 use crate::{
     disk::{log::LogStore, state::SnapshotDir},
-    types::{AppendRequest, AppendResult, PeerInfo, RpcError, TypeConfig, Vote},
+    types::{
+        AppendRequest, AppendResult, PeerInfo, RpcError, TypeConfig, Vote,
+        error::error_chain,
+        ids::{LogIndex, RaftId},
+    },
 };
 
 /// Creates clients for openraft. Holds `None` on a node without a network, which has no other members either.
@@ -101,7 +105,7 @@ impl RaftPeerClient {
                 timeout: rpc_timeout,
             })),
             Err(error @ PeerCallError::Unreachable(_)) => {
-                Err(unreachable_error(&error.to_string()))
+                Err(unreachable_error(&error_chain(&error)))
             }
             Err(error @ (PeerCallError::Busy | PeerCallError::ConnectionLost)) => {
                 Err(network_error(&error.to_string()))
@@ -129,7 +133,7 @@ impl RaftPeerClient {
                 Err(unreachable_error(ROLLED_BACK_MESSAGE))
             }
             Ok(result) => Ok(result),
-            Err(reason) => Err(network_error(&reason)),
+            Err(error) => Err(network_error(&error.to_string())),
         }
     }
 }
@@ -293,7 +297,8 @@ impl NetSnapshot<TypeConfig> for RaftPeerClient {
             return Err(unexpected_response_error().into());
         };
         let links = self.links.clone().ok_or_else(no_network_error)?;
-        let send_guard = links.begin_snapshot_send(self.id, local_snapshot.index());
+        let send_guard =
+            links.begin_snapshot_send(RaftId(self.id), LogIndex(local_snapshot.index()));
         links.announce_commit_index(Some(local_snapshot.index()));
         let sent = tokio::select! {
             sent = Box::pin(send(&links.dialer, self.id, vote, local_snapshot, &links.counters)) => sent,
@@ -302,7 +307,9 @@ impl NetSnapshot<TypeConfig> for RaftPeerClient {
         send_guard.record_result(&sent);
         match sent {
             Ok(vote) => Ok(SnapshotResponse { vote }),
-            Err(SnapshotSendError::Unreachable(reason)) => Err(unreachable_error(&reason).into()),
+            Err(SnapshotSendError::Blocked(obstacle)) => {
+                Err(unreachable_error(&error_chain(&obstacle)).into())
+            }
             Err(SnapshotSendError::Io(error)) => Err(network_error(&error.to_string()).into()),
         }
     }

@@ -11,6 +11,7 @@ pub(crate) mod epoch;
 pub(crate) mod error;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
+pub(crate) mod ids;
 pub(crate) mod proto;
 pub(crate) mod restore;
 
@@ -77,11 +78,13 @@ pub(crate) type RaftPayload = openraft::alias::PayloadOf<TypeConfig>;
 pub(crate) type Membership = openraft::Membership<u64, PeerInfo>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type OpenraftMetrics = openraft::RaftMetrics<TypeConfig>;
+pub(crate) type Fatal = openraft::errors::Fatal<TypeConfig>;
 pub(crate) type RpcError = openraft::errors::RPCError<TypeConfig>;
 pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
 pub(crate) type AppendResult = openraft::raft::StreamAppendResult<TypeConfig>;
 
-/// Builds a log ID from its parts.
+/// Builds a log ID from its parts. Only for tests: the three numbers are easily swapped.
+#[cfg(any(test, feature = "fuzz"))]
 pub(crate) fn log_id(term: u64, node: u64, index: u64) -> LogId {
     LogId::new(
         LeaderId {

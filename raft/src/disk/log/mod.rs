@@ -39,7 +39,7 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::flusher::FlushProgress;
 use self::{
-    flusher::{FlushWaiter, Flusher, closed_error},
+    flusher::{FlushWaiter, Flusher, PersistError, closed_error},
     record::{LogRecordHeader, LogSummary},
     recover::{RecoveredLog, recover},
     segments::{Appender, Segments},
@@ -57,7 +57,8 @@ use crate::{
     process::{fail, lock, metrics::instruments, runtime::spawn_blocking},
     types::{
         LogId, RaftEntry, Vote,
-        error::{OpenError, REJOIN_ADVICE, disk_full_advice},
+        error::{OpenError, REJOIN_ADVICE},
+        ids::LogIndex,
     },
 };
 
@@ -110,7 +111,7 @@ impl LogWriter {
             removals: 0,
             tail: LogTail::default(),
             sizes: durable.map_or_else(LogSizeIndex::default, |last| {
-                LogSizeIndex::new(first, last, stored_bytes)
+                LogSizeIndex::new(first..=last, stored_bytes)
             }),
             pending_appends: VecDeque::new(),
             durable_index: durable,
@@ -177,7 +178,7 @@ impl LogStore {
     pub(crate) fn open_with(
         path: &Path,
         identity: &RaftIdentity,
-        before_sync: impl FnMut() -> Result<(), String> + Send + 'static,
+        before_sync: impl FnMut() -> io::Result<()> + Send + 'static,
     ) -> Result<Self, OpenError> {
         check_not_rolled_back(path)?;
         Self::resume(path, identity, recover(path)?, before_sync)
@@ -188,7 +189,7 @@ impl LogStore {
         path: &Path,
         identity: &RaftIdentity,
         recovered: RecoveredLog,
-        mut before_sync: impl FnMut() -> Result<(), String> + Send + 'static,
+        mut before_sync: impl FnMut() -> io::Result<()> + Send + 'static,
     ) -> Result<Self, OpenError> {
         let io_error = |source| OpenError::Read {
             path: path.to_owned(),
@@ -228,20 +229,12 @@ impl LogStore {
         segments.remove_spares(0).map_err(io_error)?;
         witness.record(summary.change_number).map_err(io_error)?;
 
-        let describe_failure = |action, error: io::Error| {
-            format!(
-                "{action} the Raft log failed: {error}{}",
-                disk_full_advice(&error)
-            )
-        };
         let persist = Box::new(move |entries: &[RaftEntry], new_summary: &LogSummary| {
             appender
                 .write(entries, new_summary)
-                .map_err(|error| describe_failure("writing", error))?;
-            let synced = before_sync()
-                .map_err(io::Error::other)
-                .and_then(|()| appender.sync());
-            synced.map_err(|error| describe_failure("syncing", error))
+                .map_err(PersistError::Write)?;
+            before_sync().map_err(PersistError::Sync)?;
+            appender.sync().map_err(PersistError::Sync)
         });
 
         let times = Arc::<SyncTimes>::default();
@@ -399,7 +392,7 @@ impl LogStore {
         instruments().log_entries.increment(entries.len() as u64);
         for entry in entries {
             let bytes = approximate_size(&entry) as u64 + std::mem::take(&mut overhead);
-            writer.sizes.append(entry.log_id.index, bytes);
+            writer.sizes.append(LogIndex(entry.log_id.index), bytes);
         }
         writer.advance_durable(durable_change, TAIL_BYTES);
         Ok(())
