@@ -6,34 +6,34 @@ use futures_util::{Stream, StreamExt as _, future::join_all, stream};
 use super::{Layer, Storage, StorageEntry, StorageError, local::is_cluster_local};
 use crate::ports::{BarrierError, KeysInUse, Precondition, StoreError, VersionedValue};
 
-/// Values that are read together.
+/// The number of values that are read concurrently.
 const READ_AHEAD: usize = 16;
 
 /// The result of reading a stored key.
 pub(crate) type StoredReadResult = Result<Option<VersionedValue>, StoreError>;
 
-/// A stored value that was encrypted anew, by the keys in use.
+/// A stored value, re-encrypted with the current keys.
 pub(crate) struct ReencryptedValue {
     pub(super) key: Vec<u8>,
-    /// Log index of the write whose value it holds.
+    /// The log index of the write that stored the original value.
     pub(super) mod_index: u64,
-    /// [`crate::ports::Barrier::condition`] from before it was encrypted. The one that a commit adds is younger than the ciphertext.
+    /// [`crate::ports::Barrier::condition`] from before the encryption. The precondition that a commit adds is newer than the ciphertext.
     pub(super) keyring_precondition: Option<(Vec<u8>, Precondition)>,
     pub(crate) value: Bytes,
 }
 
-/// What there is under a stored key.
+/// The result of [`Storage::reencrypt`] for one stored value.
 pub(crate) struct ReencryptOutcome {
-    /// Version of the HSM key that wraps it, once it is renewed; `None`: the barrier's key alone protects it.
+    /// The version of the seal key that wraps the value after re-encryption. `None` if only the barrier protects it.
     pub(crate) seal_key_version: Option<u32>,
-    /// `None`: it is encrypted by the keys in use.
+    /// `None` if the value is already encrypted with the current keys.
     pub(crate) reencrypted: Option<ReencryptedValue>,
-    /// By this walk, a moment ago.
+    /// Whether the current rewrap pass has just written the value.
     pub(crate) is_written: bool,
 }
 
 impl ReencryptOutcome {
-    /// Bytes that it adds to a command: the value, and its key in a check and in a put.
+    /// The number of bytes that the value adds to a command: the value itself, and its key in both a check and a put.
     pub(crate) fn command_bytes(&self) -> usize {
         const FRAMING_BYTES: usize = 32;
         let reencrypted = self.reencrypted.as_ref();
@@ -43,7 +43,7 @@ impl ReencryptOutcome {
     }
 }
 
-/// What is known of a stored value without decrypting it.
+/// The metadata of a stored value that is available without decrypting it.
 pub(crate) struct StoredValueInfo {
     pub(crate) mod_index: u64,
     /// Version of the seal key that wraps it.
@@ -53,11 +53,10 @@ pub(crate) struct StoredValueInfo {
 }
 
 impl Storage {
-    /// Looks at the value under a stored key and, if other keys than `keys` protect it, or not all seals, encrypts it by those in use, in the same layers. `None`:
-    /// there is none.
+    /// Re-encrypts the value under a stored key with the current keys, in the same layers, if it is protected by keys other than `keys` or not by all seals. Returns `None` if there is no such value.
     ///
     /// # Errors
-    /// `Damaged`, `UnknownTerm`: nobody will ever read it.
+    /// `Damaged` or `UnknownTerm` if the value is permanently unreadable.
     pub(crate) async fn reencrypt(
         &self,
         key: &[u8],
@@ -67,7 +66,7 @@ impl Storage {
             .await
     }
 
-    /// The stored keys in order, each with what is stored under it, read a few at a time: reads from disk then share a thread's wakeup.
+    /// Yields each key with its stored value, in order. Keys are read in small groups, so that disk reads share a thread's wakeup.
     pub(crate) fn read_ahead(
         &self,
         keys: Vec<Bytes>,
@@ -81,7 +80,7 @@ impl Storage {
         groups.flat_map(stream::iter)
     }
 
-    /// As [`Storage::reencrypt`], for a value that was read already.
+    /// Like [`Storage::reencrypt`], for a value that was already read.
     pub(crate) async fn reencrypt_prefetched(
         &self,
         key: &[u8],
@@ -101,6 +100,7 @@ impl Storage {
         let Some(path) = self.barrier.path(key)? else {
             return Ok(None);
         };
+
         let (layer, ciphertext) = match seal_key_version {
             None => (Layer::Barrier, stored.value),
             Some(_) if self.seal_wrap.is_direct(&stored.value) => {
@@ -115,9 +115,10 @@ impl Storage {
                 unwrapped => (Layer::SealWrapped, unwrapped?),
             },
         };
-        // Before the role is read: a change of it then fails the command.
+
+        // Take the precondition before reading the DR role, so that a role change fails the command.
         let keyring_precondition = self.barrier.condition();
-        // The primary re-encrypts these, and counts the uses of the key that both share.
+        // The DR primary re-encrypts replicated values, and counts the uses of the key that both clusters share.
         let is_replicated = self.barrier.dr_role().is_secondary() && !is_cluster_local(&path);
         let has_old_term = !is_replicated && self.barrier.term(&ciphertext) != Some(keys.term);
         if !has_old_term
@@ -126,10 +127,11 @@ impl Storage {
         {
             return Ok(Some(up_to_date));
         }
+
         let ciphertext = if is_replicated {
             ciphertext
         } else {
-            // Whatever its term: `keys` may not be the newest any more.
+            // Re-encrypt regardless of the key term, because `keys` may be outdated by now.
             let plaintext = self.decrypt(&path, &ciphertext).await?;
             Bytes::from(self.barrier.encrypt(&path, &plaintext)?)
         };
@@ -139,11 +141,14 @@ impl Storage {
             Layer::HsmSealed => self.seal_wrap.hsm_seal(&path, &ciphertext).await?.into(),
             Layer::Direct { .. } => self.seal_wrap.wrap_direct(&path, &ciphertext).await?.into(),
         };
+
         self.reject_older_seal_key(&value, keys.seal_key)?;
         if self.seal_wrap.is_partial(&value) {
-            let reason = "one of the seals is unavailable; re-encryption resumes when it recovers or is removed";
+            let reason = "one of the seals is unavailable; re-encryption resumes when it \
+                          recovers or is removed";
             return Err(BarrierError::HsmUnavailable(reason.to_owned()).into());
         }
+
         Ok(Some(ReencryptOutcome {
             seal_key_version: self.seal_wrap.wrapped_by(&value),
             reencrypted: Some(ReencryptedValue {
@@ -156,7 +161,7 @@ impl Storage {
         }))
     }
 
-    /// The header of the value under a stored key.
+    /// Reads the metadata of the value under a stored key.
     pub(crate) async fn value_info(
         &self,
         key: &[u8],
@@ -168,7 +173,7 @@ impl Storage {
         }))
     }
 
-    /// Path and value under a stored key, if it is not in the form of `layer`, and is seal-wrapped if `only_wrapped`.
+    /// Returns the path and value under a stored key if the value is not stored in the form of `layer`. With `only_wrapped`, values that are not seal-wrapped are skipped.
     pub(crate) async fn read_if_in_other_layer(
         &self,
         key: &[u8],
@@ -177,9 +182,10 @@ impl Storage {
     ) -> Result<Option<(String, StorageEntry)>, StorageError> {
         let stored = self.store.get(key).await?;
         let stored_layer = stored.map(|stored| self.layer_of(&stored.value));
-        let other_layer = stored_layer.filter(|stored_layer| !stored_layer.has_same_form_as(layer));
-        let other_layer =
-            other_layer.filter(|stored_layer| !only_wrapped || *stored_layer != Layer::Barrier);
+        let other_layer = stored_layer.filter(|stored_layer| {
+            !stored_layer.has_same_form_as(layer)
+                && (!only_wrapped || *stored_layer != Layer::Barrier)
+        });
         let Some(path) = other_layer.and(self.barrier.path(key)?) else {
             return Ok(None);
         };

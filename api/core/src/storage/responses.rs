@@ -12,7 +12,7 @@ use crate::ports::{BarrierError, RequestId, StoreError};
 
 /// The longest response that a command can carry, in bytes.
 const MAX_STORED_RESPONSE_BYTES: usize = 32 << 10;
-/// Replaces a response that could not get its layer. It is too short to be decoded as one.
+/// Replaces a response that could not be encrypted in its layer. It is too short to be decoded as a response.
 const OMITTED_MARKER: [u8; 1] = [0xff];
 
 impl Storage {
@@ -41,7 +41,7 @@ impl Storage {
     /// Decrypts the response of the command `request_id`, in whichever layer it has.
     ///
     /// # Errors
-    /// `HsmUnavailable`; `Unknown` if its keys are gone: responses are kept through a restore, and longer than a retired key.
+    /// `HsmUnavailable`, or `Unknown` if its keys no longer exist: responses survive a restore, and outlive a retired key.
     pub(super) async fn decrypt_response(
         &self,
         request_id: &RequestId,
@@ -88,7 +88,7 @@ impl Storage {
     }
 }
 
-/// What the answer of a command is bound to; nothing is stored there.
+/// The path that a command's response is bound to when it is encrypted. Nothing is stored there.
 fn response_path(request_id: &RequestId) -> String {
     format!("answers/{request_id}")
 }

@@ -1,6 +1,6 @@
 //! Runs bulk revocations and deletions in tasks of their own, so that they continue when their request times out or its client disconnects.
 //!
-//! Such a task ends with the first error, a loss of leadership included. Its request has then not succeeded, and a retry does the rest.
+//! Such a task stops at the first error, including a loss of leadership. Its request then fails, and a retry does the remaining work.
 
 use std::{
     collections::BTreeMap,
@@ -15,10 +15,10 @@ use crate::state::core::Core;
 
 type BulkTargetLock = tokio::sync::Mutex<()>;
 
-/// The locks of work that runs or waits, by the address of its core and its target.
+/// The locks of running or waiting work, by the address of its [`Core`] and its target.
 static LOCKS: Mutex<BTreeMap<(usize, String), Weak<BulkTargetLock>>> = Mutex::new(BTreeMap::new());
 
-/// Tasks at a time. Further work runs in its request, and ends with it.
+/// Limits concurrent tasks. Further work runs in its request, and is cancelled with it.
 static TASK_PERMITS: Semaphore = Semaphore::const_new(64);
 
 fn lock_for_target(core: &Core, target: String) -> Arc<BulkTargetLock> {
@@ -31,7 +31,7 @@ fn lock_for_target(core: &Core, target: String) -> Arc<BulkTargetLock> {
     lock
 }
 
-/// Runs `work` to its end, even if this future is dropped. Each of its steps must have a deadline.
+/// Runs `work` to completion, even if this future is dropped. Each of its steps must have a deadline.
 ///
 /// It first waits for earlier work on the same `target`, without a task: if this future is dropped meanwhile, `work` never starts.
 pub(super) async fn run_to_completion(
@@ -44,6 +44,7 @@ pub(super) async fn run_to_completion(
     let Ok(permit) = TASK_PERMITS.try_acquire() else {
         return work.await;
     };
+
     let (sender, outcome) = oneshot::channel();
     let task = async move {
         let _held = (permit, guard);
@@ -54,7 +55,8 @@ pub(super) async fn run_to_completion(
             }
             // The error may contain names.
             Err(Err(_)) => tracing::warn!(
-                "a revocation or deletion failed after its request had ended; send the request again"
+                "a revocation or deletion failed after its request had ended; \
+                 send the request again"
             ),
         }
     };

@@ -27,7 +27,7 @@ pub(crate) use self::{
 };
 use crate::message::error::ApiError;
 
-/// What every namespace has. An endpoint belongs here only if all that it reads and changes is of [`Sys::namespace`].
+/// The endpoints that every namespace has. An endpoint belongs here only if everything that it reads and changes belongs to [`Sys::namespace`].
 fn namespace_endpoints() -> Vec<Endpoint<Sys>> {
     let parts = [
         mounts::endpoints::endpoints(),
@@ -49,17 +49,17 @@ fn namespace_endpoints() -> Vec<Endpoint<Sys>> {
     parts.into_iter().flatten().collect()
 }
 
-/// For endpoints whose records are stored with the mount table.
+/// Marks endpoints whose records are stored with the mount table.
 fn mark_changing_mounts(endpoints: Vec<Endpoint<Sys>>) -> Vec<Endpoint<Sys>> {
     let endpoints = endpoints.into_iter();
     endpoints.map(Endpoint::changes_mounts).collect()
 }
 
-/// The table of `sys` in a namespace other than the root: what is about the cluster is not in it.
+/// The `sys/` endpoints of a namespace other than the root. It has no cluster-wide endpoints.
 pub(crate) static NAMESPACE_TABLE: LazyLock<Endpoints<Sys>> =
     LazyLock::new(|| Endpoints::new(TABLE.name, TABLE.about, namespace_endpoints()));
 
-/// The table of `sys` in the root namespace.
+/// The `sys/` endpoints of the root namespace.
 pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
     let parts = [
         namespace_endpoints(),
@@ -98,12 +98,12 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
     Endpoints::new("system", about, parts.into_iter().flatten())
 });
 
-/// Vault's answer for a path that its router knows but does not serve.
+/// Vault's error for a path that is in a mount but has no endpoint.
 pub(crate) fn unsupported_path_error() -> ApiError {
     ApiError::unsupported_path()
 }
 
-/// Vault's answer for a path that lies in no mount.
+/// Vault's error for a path that is in no mount.
 pub(crate) fn no_handler_error(path: &str) -> ApiError {
     ApiError::NoRoute(format!(
         "no handler for route \"{path}\". route entry not found."

@@ -1,4 +1,4 @@
-//! All tables of endpoints together: what documentation is made of, and what tests go through.
+//! All endpoint tables together, for generated documentation and for tests that cover every endpoint.
 
 use strongroom_kit::{Endpoints, Row, equivalent::VaultEquivalents};
 
@@ -8,13 +8,13 @@ pub use crate::compat::reference::*;
 use crate::state::catalog::catalog;
 use crate::sys;
 
-/// What answers below a path.
+/// The endpoints below one path.
 pub struct ApiSection {
-    /// Where it is; of what can be enabled anywhere, the type, as `kv-v2/` and `auth/approle/`.
+    /// The mount path. For an engine or auth method that can be enabled at any path, it is the type, as in `kv-v2/` and `auth/approle/`.
     pub path: String,
-    /// What it has to be enabled as; `None`: it is always there.
+    /// The type to enable it as. `None` if it always exists.
     pub kind: Option<&'static str>,
-    /// One sentence.
+    /// A one-sentence description.
     pub about: &'static str,
     /// Its endpoints.
     pub rows: Vec<&'static Row>,
@@ -35,7 +35,7 @@ impl ApiSection {
     }
 }
 
-/// Everything there is.
+/// Every section of the API.
 #[must_use]
 pub fn parts() -> Vec<ApiSection> {
     let mut parts = vec![
@@ -50,7 +50,7 @@ pub fn parts() -> Vec<ApiSection> {
     let identity = catalog().engine("identity", None);
     parts.extend(identity.map(|table| ApiSection::new("identity/".to_owned(), None, table)));
     for (kind, table) in catalog().engines() {
-        // It is always there.
+        // `cubbyhole` always exists.
         let enabled = Some(kind).filter(|kind| *kind != "cubbyhole");
         parts.push(ApiSection::new(format!("{kind}/"), enabled, table));
     }

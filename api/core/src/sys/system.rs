@@ -1,4 +1,4 @@
-//! What the endpoints under `sys/` and `auth/token/` work with besides stored data: the node, its core, the caller.
+//! The request context of the endpoints under `sys/` and `auth/token/`: the node, its core, the caller, and the effects of the handler.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -27,26 +27,26 @@ use crate::{
     storage::Batch,
 };
 
-/// See the module's description.
+/// The per-request state of a `sys/` or `auth/token/` endpoint, other than its stored data.
 pub(crate) struct Sys {
     pub(crate) node: Arc<dyn LocalNode>,
-    /// `None` while the node is sealed; then only endpoints get here that every node answers for itself.
+    /// `None` while the node is sealed. Then only the endpoints that every node handles locally are called.
     pub(crate) unsealed: Option<Arc<Core>>,
-    /// The request's.
+    /// The namespace that the request runs in.
     pub(crate) namespace: Namespace,
-    /// The one that it was sent to, which is another if it has been moved.
+    /// The namespace that the request was sent to. It differs from `namespace` if the request was moved to another one.
     pub(crate) original_namespace: Namespace,
-    /// Names what the endpoint commits by itself, through retries. What the pipeline commits at the end has another name.
+    /// Identifies the commands that the endpoint commits itself, and stays the same across retries. The pipeline's final commit has a different ID.
     pub(crate) request_id: RequestId,
-    /// When the caller gives up.
+    /// When the request times out.
     pub(crate) deadline: Instant,
-    /// Who asks, if the endpoint wants to know.
+    /// The authenticated caller, if the endpoint uses authentication.
     pub(crate) caller: Option<AuthenticatedCaller>,
-    /// The token that was shown.
+    /// The token that the client presented.
     pub(crate) token: Option<Zeroizing<String>>,
-    /// The listener that the client came through lets recovery shares stand in for a token.
+    /// Whether the client's listener accepts recovery shares without a token.
     pub(crate) shares_suffice: bool,
-    /// Seconds for which the answer shall be wrapped.
+    /// The TTL for response wrapping, in seconds.
     pub(crate) wrap_ttl: Option<u64>,
     /// The `Accept` header.
     pub(crate) accept: Option<HeaderValue>,
@@ -55,18 +55,18 @@ pub(crate) struct Sys {
     pub(crate) effects: Mutex<HandlerEffects>,
 }
 
-/// What comes of a request besides its answer.
+/// The effects of a request other than its response.
 #[derive(Default)]
 pub(crate) struct HandlerEffects {
-    /// To be committed with what the transaction has gathered.
+    /// Committed together with the writes of the request's transaction.
     pub(crate) batch: Batch,
-    /// What is known of tokens' rights has to be asked for anew.
+    /// Whether the cached effective policies of tokens must be invalidated.
     pub(crate) policies_changed: bool,
-    /// A token that is given out.
+    /// The token that the request issues.
     pub(crate) issued: Option<Box<IssuedToken>>,
-    /// A token's entry as it will be, and its id: it may be the caller's own, of which a use is still to be taken off.
+    /// The ID and new entry of an updated token. It may be the caller's own token, whose use count has yet to be decremented.
     pub(crate) updated_token: Option<(String, Box<TokenEntry>)>,
-    /// An answer that shall be wrapped instead of this one.
+    /// An earlier response to wrap instead of the handler's.
     pub(crate) rewrapped: Option<RewrappedResponse>,
     /// The mount that produced the response, if it was wrapped before.
     pub(crate) origin: Option<ResponseOrigin>,
@@ -76,22 +76,22 @@ pub(crate) struct HandlerEffects {
     pub(crate) stream: Option<Box<HttpResponse>>,
 }
 
-/// An answer that was wrapped before.
+/// A previously wrapped response that is moved to a new wrapping token.
 pub(crate) struct RewrappedResponse {
     pub(crate) response: ZeroizingVec,
-    /// Where it was given.
+    /// The path of the request that produced the response.
     pub(crate) path: String,
-    /// Seconds.
+    /// The TTL of the wrapping token, in seconds.
     pub(crate) ttl: u64,
 }
 
 impl Sys {
-    /// What works on decrypted data.
+    /// The node's core. Fails if the node is sealed.
     pub(crate) fn core(&self) -> Result<&Arc<Core>, Failure> {
         self.unsealed.as_ref().ok_or(Failure::Sealed)
     }
 
-    /// Who asks.
+    /// The authenticated caller. Fails if there is none.
     pub(crate) fn caller(&self) -> Result<&AuthenticatedCaller, Failure> {
         self.caller.as_ref().ok_or(Failure::Denied)
     }
@@ -106,7 +106,7 @@ impl Sys {
         Ok(table)
     }
 
-    /// The stored entry of a token of the request's namespace; it may be out of time.
+    /// The stored entry of a token of the request's namespace. The token may have expired.
     pub(crate) async fn token(&self, token: &str) -> Result<Option<CachedToken>, Failure> {
         let core = self.core()?;
         let cached_token = core
@@ -116,7 +116,7 @@ impl Sys {
         Ok(cached_token.filter(|cached_token| cached_token.entry.namespace == self.namespace))
     }
 
-    /// Who holds it, if it is valid.
+    /// Authenticates a token of the request's namespace. Returns `None` if it is not valid.
     pub(crate) async fn caller_for_token(
         &self,
         token: &str,
@@ -132,32 +132,32 @@ impl Sys {
         self.effects.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has `batch` committed if the request succeeds, together with everything else that it writes.
+    /// Commits `batch` together with the request's other writes, if the request succeeds.
     pub(crate) fn commit_with_response(&self, batch: Batch) {
         self.effects().batch.append(batch);
     }
 
-    /// The request changes what tokens may do.
+    /// Records that the request changes the capabilities of tokens.
     pub(crate) fn mark_policies_changed(&self) {
         self.effects().policies_changed = true;
     }
 
-    /// The request gives out this token.
+    /// Records that the request issues this token.
     pub(crate) fn set_issued_token(&self, issued: IssuedToken) {
         self.effects().issued = Some(Box::new(issued));
     }
 
-    /// The request changes the entry of the token with this id.
+    /// Records that the request changes the entry of the token `id`.
     pub(crate) fn set_updated_token(&self, id: &str, entry: &TokenEntry) {
         self.effects().updated_token = Some((id.to_owned(), Box::new(entry.clone())));
     }
 
-    /// The response is one that `origin` has produced earlier.
+    /// Records that `origin` produced the response earlier.
     pub(crate) fn set_response_origin(&self, origin: ResponseOrigin) {
         self.effects().origin = Some(origin);
     }
 
-    /// Has an earlier answer wrapped, as it was.
+    /// Wraps an earlier response again, unchanged, instead of the handler's response.
     pub(crate) fn set_rewrapped(&self, response: ZeroizingVec, path: String, ttl: u64) {
         self.effects().rewrapped = Some(RewrappedResponse {
             response,
@@ -176,12 +176,12 @@ impl Sys {
         self.effects().stream = Some(Box::new(response));
     }
 
-    /// Something was done outside of storage: the request is not as good as not carried out.
+    /// Records a change outside of storage, so that the request is not treated as if it had not been executed.
     pub(crate) fn mark_changed(&self) {
         self.request_id.mark_changed();
     }
 
-    /// What `auth/token` keeps under a name, for endpoints of other mounts.
+    /// Reads the record `name` of the `auth/token` mount, for endpoints of other mounts.
     pub(crate) async fn token_role<T: StoredRecord>(
         &self,
         name: &str,
@@ -197,5 +197,5 @@ impl Sys {
     }
 }
 
-/// Shorter.
+/// The handler context of the endpoints that use [`Sys`].
 pub(crate) type SysContext<'a> = Cx<'a, Sys>;

@@ -5,12 +5,12 @@ use strongroom_kit::{Endpoints, Operation, RequestFields, Row, equivalent::Added
 use super::Sys;
 use crate::{message::error::ApiError, state::mounts::Mount};
 
-/// What answers for a mount.
+/// The endpoint table that serves a mount.
 #[derive(Clone, Copy)]
 pub(crate) enum MountEndpoints {
-    /// It works on the server itself.
+    /// Endpoints that operate on the server itself.
     System(&'static Endpoints<Sys>),
-    /// It works on its own data.
+    /// Endpoints that operate on the mount's own data.
     Engine(&'static Endpoints),
 }
 
@@ -26,7 +26,7 @@ impl MountEndpoints {
         mount.is_supported().then(|| Self::System(system))
     }
 
-    /// What there is to know about an endpoint.
+    /// The declaration of the endpoint for an operation on a path.
     pub(crate) fn row(self, operation: Operation, path: &str) -> Result<&'static Row, ApiError> {
         match self {
             Self::System(table) => table.row(operation, path),
@@ -34,7 +34,7 @@ impl MountEndpoints {
         }
     }
 
-    /// See [`Endpoints::added`].
+    /// See [`Endpoints::resolve_equivalents`].
     pub(crate) fn vault_equivalents(
         self,
         operation: Operation,
@@ -47,7 +47,7 @@ impl MountEndpoints {
         }
     }
 
-    /// All of its rows.
+    /// The declarations of all endpoints.
     pub(crate) fn rows(self) -> Box<dyn Iterator<Item = &'static Row>> {
         match self {
             Self::System(table) => Box::new(table.rows()),
@@ -55,7 +55,7 @@ impl MountEndpoints {
         }
     }
 
-    /// The type's name.
+    /// The name of the mount type.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::System(table) => table.name,

@@ -1,6 +1,6 @@
-//! The sorted names or labels of one folder, and how they follow its changes.
+//! The in-memory index of one folder: its sorted names or labels, updated from a watch.
 //!
-//! Invariant: work that is left is recorded in the index before anything is awaited, so a request may be cancelled at any point.
+//! Invariant: pending work is recorded in the index before anything is awaited, so a request may be cancelled at any point.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -17,20 +17,28 @@ use crate::{
     storage::{Storage, StorageError},
 };
 
-/// What a name or label takes besides its text, bytes, roughly.
+/// Approximate memory overhead of a name or label, in addition to its text.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
+
+/// The outcome of [`FolderIndex::catch_up`].
+#[derive(PartialEq, Eq)]
+pub(super) enum CatchUpOutcome {
+    UpToDate,
+    /// Changes may have been missed, so the index must be rebuilt.
+    WatchLost,
+}
 
 pub(super) struct FolderIndex {
     watch: Box<dyn KeyWatch>,
-    /// What the watch has reported and is not applied yet, oldest first.
+    /// Changes that the watch has reported and that are not applied yet, oldest first.
     changes: VecDeque<KeyChange>,
-    /// Subfolders in which something was deleted, so that they may be gone.
+    /// Subfolders in which a key was deleted, and which may therefore no longer exist.
     maybe_empty: BTreeSet<String>,
-    /// What pages show, each with the number of records that have it: two may share a label until both are read again.
+    /// The listed names or labels, each with the number of records that have it: two records may share a label until both are read again.
     sorted: BTreeMap<Arc<str>, u32>,
-    /// `None`: pages show the names themselves.
+    /// `None` if pages list names instead of labels.
     labels: Option<FolderLabels>,
-    /// Of `sorted` and [`FolderLabels::by_name`].
+    /// Estimated size of `sorted` and [`FolderLabels::by_name`].
     bytes: usize,
 }
 
@@ -46,15 +54,16 @@ fn estimated_bytes(text: &str) -> usize {
 }
 
 impl FolderIndex {
-    /// Walks the folder.
+    /// Builds the index by scanning the folder.
     pub(super) async fn build(
         storage: &Storage,
         folder: &str,
         has_labels: bool,
     ) -> Result<Self, StorageError> {
-        // Before the walk: a change that both see is applied twice, which does no harm.
+        // Start the watch before the scan. A change that both see is applied twice, which is harmless.
         let watch = storage.store.watch(&storage.barrier.prefix(folder)?)?;
         let names = storage.list(folder).await?;
+
         let mut index = Self {
             watch,
             changes: VecDeque::new(),
@@ -63,6 +72,7 @@ impl FolderIndex {
             labels: None,
             bytes: 0,
         };
+
         if has_labels {
             index.labels = Some(FolderLabels {
                 unread: names.into_iter().collect(),
@@ -75,31 +85,33 @@ impl FolderIndex {
         Ok(index)
     }
 
-    /// Applies what has changed in the folder. `false`: the watch is lost, and the index is of no use.
+    /// Applies the changes to the folder since the last call.
     pub(super) async fn catch_up(
         &mut self,
         storage: &Storage,
         folder: &str,
-    ) -> Result<bool, StorageError> {
-        // What a cancelled request has left comes first, so that changes do not pile up here.
+    ) -> Result<CatchUpOutcome, StorageError> {
+        // Apply the changes that a cancelled request left first, so that they do not accumulate.
         self.apply_changes(storage, folder).await?;
         let Some(changes) = self.watch.changes()? else {
-            return Ok(false);
+            return Ok(CatchUpOutcome::WatchLost);
         };
         self.changes = changes.into();
         self.apply_changes(storage, folder).await?;
+
         while let Some(name) = self.maybe_empty.first().cloned() {
             let path = [folder, &name].join("/");
             let keys = storage.stored_keys(path.trim_matches('/'), 1).await?;
             self.maybe_empty.remove(&name);
             self.set(name + "/", !keys.is_empty());
         }
-        Ok(true)
+        Ok(CatchUpOutcome::UpToDate)
     }
 
     async fn apply_changes(&mut self, storage: &Storage, folder: &str) -> Result<(), StorageError> {
         while let Some((key, exists)) = self.changes.front() {
-            let (child, exists) = (storage.barrier.child(folder, key)?, *exists);
+            let child = storage.barrier.child(folder, key)?;
+            let exists = *exists;
             self.changes.pop_front();
             if !child.is_folder {
                 self.set(child.name, exists);
@@ -123,6 +135,7 @@ impl FolderIndex {
             }
             return;
         };
+
         let old_label = labels.by_name.remove(&name);
         if old_label.is_some() {
             self.bytes -= estimated_bytes(&name);
@@ -176,12 +189,12 @@ impl FolderIndex {
         page.select(following.map(|(text, _)| String::from(&**text)))
     }
 
-    /// How many names the folder has.
+    /// The number of names in the folder.
     pub(super) fn len(&self) -> usize {
         self.sorted.len() + self.unread_count()
     }
 
-    /// The memory that it takes, roughly.
+    /// The approximate memory use of the index.
     pub(super) fn bytes(&self) -> usize {
         self.bytes + 2 * ENTRY_OVERHEAD_BYTES * self.unread_count()
     }

@@ -1,10 +1,9 @@
-//! Pages of a folder's names. Stored names are encrypted and so have no useful order: the first page walks the folder, and the following
-//! ones come from an index in memory.
+//! Paginated listing of a folder. Stored names are encrypted and so have no useful order: the first page scans the folder, and later pages come from an in-memory index.
 //!
 //! Invariants
 //! - A page shows every write that this node had applied when it was requested: the index is brought up to date from a watch first.
-//! - Only paged requests build an index, and those for one folder take turns, so that they share it.
-//! - A folder that is too large for an index is walked for each page.
+//! - Only paginated requests build an index. Those for one folder are serialized, so that they share it.
+//! - A folder that is too large for an index is scanned for each page.
 
 mod index;
 mod slots;
@@ -16,7 +15,10 @@ use strongroom_kit::Page;
 use tokio::time::Instant;
 
 pub(super) use self::slots::FolderIndexCache;
-use self::{index::FolderIndex, slots::FolderIndexSlot};
+use self::{
+    index::{CatchUpOutcome, FolderIndex},
+    slots::{FolderIndexKey, FolderIndexSlot},
+};
 use super::{MAX_LISTED, Storage, StorageError};
 
 /// Reads the label of the record with this name: what a list shows instead of the name. `None`: the record is not listed. The result may
@@ -69,18 +71,23 @@ impl Storage {
         Ok(page.select_unsorted(labels))
     }
 
-    /// `None`: the folder is too large for an index.
+    /// Returns a page from the folder's index, which is built if necessary. Returns `None` if the folder is too large for an index.
     async fn page_from_index<E: From<StorageError> + Send>(
         &self,
         folder: &str,
         page: &Page,
         label: Option<&ReadLabel<'_, E>>,
     ) -> Result<Option<Vec<String>>, E> {
-        let (slots, key) = (&self.caches.pages, (folder.to_owned(), label.is_some()));
+        let slots = &self.caches.pages;
+        let key = FolderIndexKey {
+            folder: folder.to_owned(),
+            has_labels: label.is_some(),
+        };
         let shared_slot = slots.get_or_create(&key);
         let mut slot = shared_slot.lock().await;
+
         if let FolderIndexSlot::Indexed(index) = &mut *slot
-            && !index.catch_up(self, folder).await?
+            && index.catch_up(self, folder).await? == CatchUpOutcome::WatchLost
         {
             *slot = FolderIndexSlot::Empty;
         }
@@ -95,14 +102,16 @@ impl Storage {
             slots.retain_slot(&key, &shared_slot, 0, true);
             return Ok(None);
         };
+
         let should_retain = index.len() > SMALL_FOLDER_NAMES || !page.after.is_empty();
         if let Some(label) = label {
-            // Already here, so that the next request continues if this one times out.
+            // Retain the index before reading labels, so that the next request continues if this one times out.
             if should_retain {
                 slots.retain_slot(&key, &shared_slot, index.bytes(), true);
             }
             index.read_labels(label).await?;
         }
+
         let names = index.page(page);
         let bytes = index.bytes();
         if bytes > slots::MAX_BYTES {
@@ -114,7 +123,7 @@ impl Storage {
         Ok(Some(names))
     }
 
-    /// Walks the folder with memory for one page only.
+    /// Scans the folder, keeping only one page of names in memory.
     async fn page_by_scan(&self, folder: &str, page: &Page) -> Result<Vec<String>, StorageError> {
         let limit = page.limit.unwrap_or(usize::MAX).min(MAX_LISTED + 1);
         let after = page.after.clone();

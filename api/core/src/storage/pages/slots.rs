@@ -1,5 +1,4 @@
-//! Which indexes stay in memory: few, of bounded size, and only while clients use them. All go with the [`Storage`](crate::storage::Storage),
-//! when the node is sealed or restored.
+//! The cache of folder indexes. It limits their number and total size, and evicts idle ones. All are dropped with the [`Storage`](crate::storage::Storage) when the node is sealed or restored.
 
 use std::{
     collections::HashMap,
@@ -11,26 +10,31 @@ use tokio::time::Instant;
 
 use super::index::FolderIndex;
 
-/// Memory for all indexes, bytes.
+/// The memory limit for all indexes together.
 pub(super) const MAX_BYTES: usize = 128 << 20;
-/// Each index has a watch, which every write is compared with.
+/// Limited because each index has a watch, and every write is compared with every watch.
 const MAX_RETAINED_INDEXES: usize = 32;
 /// An index that was not used for this long is dropped.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long after a full page its client is expected to request the next one.
 const ACTIVE_WINDOW: Duration = Duration::from_secs(10);
 
-/// A folder, and whether it is listed by labels.
-type FolderIndexKey = (String, bool);
+/// Identifies an index. A folder has separate indexes for its names and its labels.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct FolderIndexKey {
+    pub(super) folder: String,
+    pub(super) has_labels: bool,
+}
+
 type SharedFolderIndexSlot = Arc<tokio::sync::Mutex<FolderIndexSlot>>;
 
-/// What is known of a folder.
+/// The indexing state of a folder.
 #[derive(Default)]
 pub(super) enum FolderIndexSlot {
     #[default]
     Empty,
     Indexed(Box<FolderIndex>),
-    /// With the time at which it was found too large.
+    /// The folder was too large for an index at this time.
     TooLarge(Instant),
 }
 
@@ -51,10 +55,10 @@ pub(in crate::storage) struct FolderIndexCache(Mutex<FolderIndexCacheState>);
 
 #[derive(Default)]
 struct FolderIndexCacheState {
-    /// Those that a request is using or that are kept.
+    /// Slots that a request is using or that are retained.
     open: HashMap<FolderIndexKey, Weak<tokio::sync::Mutex<FolderIndexSlot>>>,
     retained: HashMap<FolderIndexKey, RetainedFolderIndex>,
-    /// Whether the task runs that drops idle indexes.
+    /// Whether the [`evict_idle`] task is running.
     is_expiring: bool,
 }
 
@@ -62,12 +66,12 @@ struct RetainedFolderIndex {
     _slot: SharedFolderIndexSlot,
     bytes: usize,
     last_used_at: Instant,
-    /// Whether another page may follow the last one.
+    /// Whether another page may follow the one last returned.
     has_more: bool,
 }
 
 impl RetainedFolderIndex {
-    /// Whether a client is in the middle of the folder.
+    /// Whether a client is probably still paging through the folder.
     fn is_active(&self) -> bool {
         self.has_more && self.last_used_at.elapsed() < ACTIVE_WINDOW
     }
@@ -78,7 +82,7 @@ impl FolderIndexCache {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The slot of a folder, which concurrent requests share. It goes with the last of them, unless it is kept.
+    /// Returns the slot of a folder, which concurrent requests share. It is dropped when the last of them finishes, unless it is retained.
     pub(super) fn get_or_create(&self, key: &FolderIndexKey) -> SharedFolderIndexSlot {
         let mut inner = self.inner();
         if let Some(slot) = inner.open.get(key).and_then(Weak::upgrade) {
@@ -90,7 +94,7 @@ impl FolderIndexCache {
         slot
     }
 
-    /// Keeps a slot of so many `bytes` for later requests. Others make room. `has_more`: another page may follow.
+    /// Retains a slot of size `bytes` for later requests, and evicts others if a limit is exceeded. `has_more` says whether another page may follow.
     pub(super) fn retain_slot(
         self: &Arc<Self>,
         key: &FolderIndexKey,
@@ -104,7 +108,7 @@ impl FolderIndexCache {
             last_used_at: Instant::now(),
             has_more,
         };
-        // Declared first, so that they are freed without the lock.
+        // Declared before the guard, so that evicted indexes are freed after the lock is released.
         let mut evicted = Vec::new();
         let mut inner = self.inner();
         inner.retained.insert(key.clone(), retained);
@@ -121,16 +125,11 @@ impl FolderIndexCacheState {
     /// The next slot to evict in favor of `newest`, if a limit is exceeded.
     fn next_to_evict(&self, newest: &FolderIndexKey) -> Option<FolderIndexKey> {
         let others = self.retained.iter().filter(|(key, _)| *key != newest);
-        let victim = if self
-            .retained
-            .values()
-            .map(|retained| retained.bytes)
-            .sum::<usize>()
-            > MAX_BYTES
-        {
+        let total_bytes: usize = self.retained.values().map(|retained| retained.bytes).sum();
+        let victim = if total_bytes > MAX_BYTES {
             others.min_by_key(|(_, retained)| retained.last_used_at)
         } else if self.retained.len() > MAX_RETAINED_INDEXES {
-            // Inactive ones first, and the cheapest to build again: a client that walks a tree must not evict the large folder that it will return to.
+            // Evict inactive indexes first, and among them the cheapest to rebuild: a client that walks a tree must not evict the large folder that it will return to.
             others.min_by_key(|(_, retained)| (retained.is_active(), retained.bytes))
         } else {
             None
@@ -163,13 +162,16 @@ async fn evict_idle(slots: Weak<FolderIndexCache>) {
 mod tests {
     use super::*;
 
-    /// Keeps a slot, and returns a way to see whether it still is kept.
+    /// Retains a slot, and returns a weak reference that shows whether it was evicted.
     fn keep(
         slots: &Arc<FolderIndexCache>,
         folder: &str,
         bytes: usize,
     ) -> Weak<tokio::sync::Mutex<FolderIndexSlot>> {
-        let key = (folder.to_owned(), false);
+        let key = FolderIndexKey {
+            folder: folder.to_owned(),
+            has_labels: false,
+        };
         let slot = slots.get_or_create(&key);
         slots.retain_slot(&key, &slot, bytes, true);
         Arc::downgrade(&slot)

@@ -1,6 +1,6 @@
 //! `sys/audit`, `sys/audit-hash` and the request headers that audit devices write.
 //!
-//! All of it is one stored value, [`AuditTable`]: who answers a request sees by its log index whether the devices at work are current.
+//! The whole configuration is one stored value, [`AuditTable`], so the node that handles a request can tell from its log index whether the running devices are current.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::{
     state::import_state::ImportState,
 };
 
-/// Rows of the table of `sys/`.
+/// The audit endpoints. Paths are relative to `sys/`.
 #[rustfmt::skip]
 pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
     vec![
@@ -100,8 +100,9 @@ async fn enable_device(
     let path = params.path.trim_matches('/');
     let mut table = load_audit_table(cx).await?;
     table.check_can_enable(path).map_err(Failure::BadRequest)?;
+
     let mut import: ImportState = cx.store.get("").await?.unwrap_or_default();
-    // So that the logs of the imported device with this path stay searchable.
+    // Reuse the salt of an imported device with this path, so that its logs stay searchable.
     let salt = match import.unused_salts.remove(path) {
         Some(salt) => {
             cx.store.put("", &import)?;
@@ -116,6 +117,7 @@ async fn enable_device(
         options: params.options,
         salt,
     };
+
     if let Some(timeout) = device.options.get("write_timeout") {
         strongroom_kit::duration::require_level(
             "write_timeout",
@@ -164,9 +166,11 @@ async fn hash_input(
     }
     let path = path.trim_matches('/');
     let table = load_audit_table(cx).await?;
-    let device = table.devices.get(path);
-    let device =
-        device.ok_or_else(|| Failure::BadRequest(format!("unknown audit backend \"{path}/\"")))?;
+    let Some(device) = table.devices.get(path) else {
+        return Err(Failure::BadRequest(format!(
+            "unknown audit backend \"{path}/\""
+        )));
+    };
     let hash = device.hash(input.reveal());
     Ok(TopLevelData(AuditHashResponse { hash }))
 }
@@ -201,7 +205,7 @@ async fn read_header(
         .remove(&header.to_ascii_lowercase());
     let settings =
         settings.ok_or_else(|| Failure::bad_request("Could not find header in config"))?;
-    // Under the name as it was asked for: Terraform looks for that.
+    // Terraform looks for the name exactly as it was requested.
     Ok(TopLevelData(BTreeMap::from([(header, settings)])))
 }
 

@@ -1,4 +1,4 @@
-//! What tokens may do at paths, and why.
+//! `sys/capabilities*` and `sys/internal/ui/resultant-acl`: a token's capabilities on paths, and the policy rules that grant them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -22,7 +22,7 @@ use crate::{
     sys::{LocalNode, MountEndpoints, Sys, SysContext},
 };
 
-/// Most paths in one question.
+/// The maximum number of paths in one request.
 const MAX_PATHS: usize = 1000;
 
 #[rustfmt::skip]
@@ -91,7 +91,7 @@ fn validate_paths(paths: &[String]) -> Result<&[String], Failure> {
     Ok(paths)
 }
 
-/// Calls `ask` with what a token's policies call a path of the request's namespace; `None`: it is out of their reach.
+/// Calls `with_path` with a path of the request's namespace, in the form that the token's policies match. Returns `None` if the policies cannot reach that path.
 fn with_policy_path<T>(
     cx: SysContext<'_>,
     mounts: &MountTable,
@@ -171,21 +171,18 @@ async fn capabilities_of_token(
     capabilities_response(cx, &effective_policies, paths).await
 }
 
-/// What a token of the caller's namespace, or of one below, may do. Of others it is not even said that they are valid.
+/// The policies of a token in the caller's namespace or a descendant. Any other token is reported as invalid, so that the caller does not learn whether it exists.
 async fn policies_of_token(
     cx: SysContext<'_>,
     token: &Secret,
 ) -> Result<Arc<EffectivePolicies>, Failure> {
-    let (core, caller_namespace) = (
-        cx.engine.core()?,
-        &cx.engine.caller()?.cached_token.entry.namespace,
-    );
+    let core = cx.engine.core()?;
+    let caller_namespace = &cx.engine.caller()?.cached_token.entry.namespace;
     let holder = core
         .authenticate_token(token.reveal(), cx.request.now_ms)
-        .await?;
-    let holder =
-        holder.filter(|holder| caller_namespace.contains(&holder.cached_token.entry.namespace));
-    let holder = holder.ok_or_else(|| Failure::bad_request_multierror("invalid token"))?;
+        .await?
+        .filter(|holder| caller_namespace.contains(&holder.cached_token.entry.namespace))
+        .ok_or_else(|| Failure::bad_request_multierror("invalid token"))?;
     Ok(holder.effective_policies)
 }
 
@@ -222,6 +219,7 @@ async fn explain(
             ));
         }
     };
+
     let mounts = cx.engine.mounts().await?;
     if !request.policies.is_empty() {
         let acl = compile_trial_acl(&request.policies)?;
@@ -236,6 +234,7 @@ async fn explain(
             paths: paths.iter().map(explain).collect(),
         }));
     }
+
     let effective_policies = policies_to_explain(cx, &request).await?;
     let explain = |path: &String| {
         let request = to_request_path(path, operation);
@@ -253,7 +252,7 @@ async fn explain(
     }))
 }
 
-/// The path as a request has it: that of a listing always ends with a slash.
+/// The path as it would appear in a request: the path of a list always ends with a slash.
 fn to_request_path(path: &str, operation: Operation) -> String {
     if operation == Operation::List && !path.ends_with('/') {
         return format!("{path}/");
@@ -261,7 +260,7 @@ fn to_request_path(path: &str, operation: Operation) -> String {
     path.to_owned()
 }
 
-/// What a token with these texts as its policies could do.
+/// Compiles the ACL that a token with these policy documents would have.
 fn compile_trial_acl(documents: &StringMap) -> Result<Acl, Failure> {
     let parse = |(name, text): (&String, &String)| match AclPolicy::parse(name, text) {
         Ok(policy) => Ok(Arc::new(policy)),
@@ -273,7 +272,7 @@ fn compile_trial_acl(documents: &StringMap) -> Result<Acl, Failure> {
     Ok(Acl::new(&policies, &PolicySubject::default()))
 }
 
-/// Whose rights are to be explained.
+/// The policies of the token or accessor in the request, or else the caller's.
 async fn policies_to_explain(
     cx: SysContext<'_>,
     params: &ExplainCapabilitiesRequest,
@@ -287,7 +286,7 @@ async fn policies_to_explain(
     Ok(Arc::clone(&cx.engine.caller()?.effective_policies))
 }
 
-/// What the token of an accessor may do.
+/// The policies of the token with this accessor.
 async fn policies_of_accessor(
     cx: SysContext<'_>,
     accessor: &str,

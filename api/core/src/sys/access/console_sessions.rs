@@ -1,7 +1,7 @@
 //! `sys/internal/ui/session/…`: the console's open sessions, so that logout invalidates every copy of a cookie, whatever its token is.
 //!
 //! Invariants
-//! - A session is open only while it is stored. Whatever is lost or evicted closes a session, and never reopens one.
+//! - A session is open only while it is stored. Data loss or eviction closes a session, and never reopens one.
 //! - The server generates the ID, so a revoked session cannot be created again. An ID gives no access: pages also need the token.
 //! - Storage is bounded without a sweep: 4,096 buckets of [`MAX_PER_BUCKET`] sessions. A write drops its bucket's expired sessions.
 //! - All sessions of an entity, or of a token without one, are in one bucket: logging in many times evicts one's own sessions.
@@ -22,9 +22,9 @@ use crate::{
 
 const FOLDER: &str = "sys/console-sessions";
 const MAX_PER_BUCKET: usize = 64;
-/// No cookie of the console is valid for longer.
+/// The maximum lifetime of a console cookie.
 const TTL_MS: u64 = 12 * 3_600_000;
-/// Bytes of an ID. The first two come from the owner, and the rest is random.
+/// The length of an ID in bytes. The first two are derived from the owner, and the rest are random.
 const ID_LEN: usize = 16;
 
 #[rustfmt::skip]
@@ -63,8 +63,11 @@ impl ConsoleSessionBucket {
     /// The bucket of `id`, without expired sessions.
     async fn load(cx: SysContext<'_>, id: &str) -> Result<Self, Failure> {
         let is_id = BASE64.decode(id).is_ok_and(|bytes| bytes.len() == ID_LEN);
-        let name = id.get(..2).filter(|_| is_id);
-        let name = name.ok_or_else(|| Failure::bad_request("id is not a console session ID"))?;
+        let name = match id.get(..2) {
+            Some(name) if is_id => name,
+            Some(_) | None => return Err(Failure::bad_request("id is not a console session ID")),
+        };
+
         let path = format!("{FOLDER}/{name}");
         let storage = cx.engine.core()?.storage();
         let (expected_version, mut sessions) = match storage.get(&path, Layer::Barrier).await? {
@@ -114,7 +117,7 @@ fn add_with_eviction(sessions: &mut Vec<ConsoleSessionRecord>, session: ConsoleS
             .filter(|candidate| candidate.owner == owner)
             .count()
     };
-    // Of equal elements `max_by_key` returns the last.
+    // `max_by_key` returns the last of equal elements, which in this order is the oldest.
     let newest_first = sessions.iter().enumerate().rev();
     if let Some((evicted, _)) = newest_first.max_by_key(|(_, candidate)| count(&candidate.owner)) {
         sessions.remove(evicted);

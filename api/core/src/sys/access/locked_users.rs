@@ -1,4 +1,4 @@
-//! `sys/locked-users`: who cannot log in for now because of wrong passwords, and letting them in again.
+//! `sys/locked-users`: lists and unlocks users who are locked out after failed logins.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -62,6 +62,7 @@ async fn list_locked_users(
     let core = cx.engine.core()?;
     let table = core.mounts().current(core.storage()).await?;
     let is_selected = |accessor: &str| mount_accessor.is_empty() || accessor == mount_accessor;
+
     let mut mount_accessors = Vec::new();
     for mount in table.in_namespace(&cx.engine.namespace).iter() {
         if !mount.is_auth() || mount.tainted || !is_selected(&mount.accessor) {
@@ -80,6 +81,7 @@ async fn list_locked_users(
             });
         }
     }
+
     let total = mount_accessors.iter().map(|mount| mount.counts).sum();
     let namespace_users = NamespaceLockedUsers {
         namespace_id: cx.engine.namespace.id().to_owned(),
@@ -101,7 +103,7 @@ struct UnlockUserPath {
     alias_identifier: String,
 }
 
-/// As in Vault it succeeds for whoever is not locked out, or does not exist.
+/// As in Vault, this also succeeds for a user who is not locked out or does not exist.
 async fn unlock_user(cx: SysContext<'_>, params: UnlockUserPath) -> Result<(), Failure> {
     let core = cx.engine.core()?;
     let table = core.mounts().current(core.storage()).await?;

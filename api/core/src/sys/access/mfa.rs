@@ -1,4 +1,4 @@
-//! `sys/mfa/validate`: completes a login that waits for its second factor.
+//! `sys/mfa/validate`: completes a login that is waiting for MFA.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     ]
 }
 
-/// What a login's answer says instead of a token.
+/// The warning in a login response that requires MFA and so contains no token.
 pub(crate) const MFA_REQUIRED_WARNING: &str =
     "This login is subject to MFA validation. Complete it with a request to sys/mfa/validate.";
 
@@ -36,7 +36,7 @@ struct MfaRequirement<'a> {
     mfa_constraints: &'a MfaConstraints,
 }
 
-/// `auth` without a token.
+/// The `auth` object of a login response without a token.
 #[derive(Serialize)]
 struct MfaPendingAuth<'a> {
     client_token: &'static str,
@@ -52,7 +52,7 @@ struct MfaPendingAuth<'a> {
     num_uses: u64,
 }
 
-/// What stands in the place of a token while a login waits.
+/// Encodes the `auth` object of a login that is waiting for MFA.
 pub(crate) fn mfa_required_auth(
     id: &str,
     constraints: &MfaConstraints,
@@ -75,8 +75,7 @@ pub(crate) fn mfa_required_auth(
     })
 }
 
-/// The MFA that a login of `who` through `mount` needs, by the enforcements of its namespace, which are in `store`, and of all namespaces
-/// above. `batch` becomes conditional on the latter.
+/// Collects the MFA constraints for an entity's login through `mount`. They come from the enforcements of the mount's namespace, which are in `store`, and of all its ancestors. `batch` becomes conditional on those of the ancestors.
 pub(crate) async fn collect_mfa_constraints(
     (storage, mounts): (&Storage, &MountTable),
     mount: &Mount,
@@ -113,7 +112,7 @@ struct ValidateMfaRequest {
     mfa_payload: BTreeMap<String, Vec<Secret>>,
 }
 
-/// A wrong code refuses the request, but is counted.
+/// A wrong code returns the inner error: the request is denied, but the failed attempt is still committed.
 async fn validate_mfa(
     cx: SysContext<'_>,
     params: ValidateMfaRequest,
@@ -121,8 +120,10 @@ async fn validate_mfa(
     if params.mfa_request_id.is_empty() {
         return Err(Failure::bad_request("missing request ID"));
     }
+
     let core = cx.engine.core()?;
-    let (storage, now) = (core.storage(), cx.now());
+    let storage = core.storage();
+    let now = cx.now();
     let mounts = core.mounts().current(storage).await?;
     let identities = mounts.in_namespace(&cx.engine.namespace).get("identity/");
     let identities = identities.ok_or(Failure::Internal(
@@ -130,17 +131,21 @@ async fn validate_mfa(
     ))?;
     let rows = MountRows::new(storage, identities);
     let store = Transaction::new(&rows);
+
     let invalid = || Failure::bad_request("invalid request ID");
     let pending = identity::find_pending_login(&store, &params.mfa_request_id, now).await?;
     let (login, pending_key) = pending.ok_or_else(invalid)?;
-    // By its path: the token is revoked with the mount that is there, and this one may have been moved since.
-    let auth_mount = mounts.route(&login.path).map(|(mount, _)| mount);
-    let auth_mount = auth_mount.filter(|mount| mount.accessor == login.accessor && !mount.tainted);
-    let auth_mount = auth_mount.ok_or_else(invalid)?;
+    // Find the mount by path, because the token is revoked with the mount at that path, and the login's mount may have been moved since.
+    let auth_mount = mounts
+        .route(&login.path)
+        .map(|(mount, _)| mount)
+        .filter(|mount| mount.accessor == login.accessor && !mount.tainted)
+        .ok_or_else(invalid)?;
     let entity_state = identity::effective_policies(&store, &login.entity_id).await?;
     let entity_state = entity_state
         .filter(|entity_state| !entity_state.entity.disabled)
         .ok_or_else(invalid)?;
+
     let mut batch = Batch::default();
     let constraints = collect_mfa_constraints(
         (storage, &mounts),
@@ -151,11 +156,12 @@ async fn validate_mfa(
     )
     .await?;
     if constraints.is_empty() {
-        // Any code would pass.
+        // Without constraints, any code would be accepted.
         return Err(Failure::bad_request(
             "no MFA enforcement applies to this login; log in again",
         ));
     }
+
     let verdict = identity::validate_mfa(
         &store,
         &constraints,
@@ -169,6 +175,7 @@ async fn validate_mfa(
         cx.engine.commit_with_response(batch);
         return Ok(Err(Failure::DeniedBecause(reason)));
     }
+
     store.remove::<PendingMfaLogin>(&pending_key);
     batch.append(core.login_batch(&rows, store.finish()).await?);
     mounts.require_unchanged(&mut batch);
@@ -180,6 +187,7 @@ async fn validate_mfa(
         now_ms: cx.request.now_ms,
     };
     let issued = token::issue_for_login(storage, token_params, &mut batch)?;
+
     let mut policies = entity_state.policies;
     policies.retain(|name| name != token::ROOT_POLICY);
     let response = Response {

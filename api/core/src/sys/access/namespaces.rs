@@ -1,10 +1,9 @@
-//! `sys/namespaces`: the namespaces directly below the request's are made, changed, locked and deleted.
+//! `sys/namespaces`: creates, updates, locks and deletes the children of the request's namespace.
 //!
 //! Invariants
-//! - Each of these is one command, which holds only if the mount table is as it was: no namespace is half made, and none gets a child while
-//!   it is deleted.
+//! - Each operation is one command that is conditional on an unchanged mount table. No namespace is partially created, and none gets a child while it is being deleted.
 //!
-//! Source: answers as recorded from OpenBao 2.7.
+//! Source: responses recorded from OpenBao 2.7.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -25,11 +24,11 @@ use crate::{
     sys::{Sys, SysContext},
 };
 
-/// In a cluster. Each has four mounts at least, and every node keeps all mounts in memory.
+/// The limit per cluster. Each namespace has at least four mounts, and every node keeps all mounts in memory.
 const MAX_NAMESPACES: usize = 10_000;
-/// Custom metadata of one, bytes of names and values together: in memory too.
+/// The limit for the names and values of one namespace's custom metadata, which is also kept in memory.
 const MAX_METADATA_BYTES: usize = 8 << 10;
-/// Characters of an id: enough that none ever comes twice, which would give life to old batch tokens.
+/// The length of a namespace ID in characters. It must make a repeated ID impossible, because that would make old batch tokens valid again.
 const ID_LEN: usize = 16;
 const UNLOCK_KEY_LEN: usize = 24;
 
@@ -37,7 +36,7 @@ const NO_SEAL_REASON: &str = "per-namespace seals are not implemented";
 const UNSUPPORTED_SEAL_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::refused("seal", NO_SEAL_REASON),
     UnsupportedField::refused("pgp_keys", NO_SEAL_REASON),
-    // Of OpenBao's `NAME/unseal`, which is refused as a name.
+    // Fields of OpenBao's `NAME/unseal` endpoint, whose path is rejected here as a namespace name.
     UnsupportedField::ignored("key", NO_SEAL_REASON),
     UnsupportedField::ignored("reset", NO_SEAL_REASON),
 ];
@@ -45,7 +44,7 @@ const UNSUPPORTED_SCAN_FIELD: &[UnsupportedField] = &[UnsupportedField::refused(
     "scan",
     "namespaces are listed one level at a time",
 )];
-/// Policies would not see it, and ignoring it would lock another namespace than the one that is meant.
+/// Policies would not see a `path` field, and ignoring it would lock the wrong namespace.
 const UNSUPPORTED_PATH_FIELD: &[UnsupportedField] = &[UnsupportedField::refused(
     "path",
     "specify the namespace in the URL",
@@ -110,7 +109,8 @@ async fn list_namespaces(
     cx: SysContext<'_>,
     (): (),
 ) -> Result<Data<ListNamespacesResponse>, Failure> {
-    let (table, parent) = (cx.engine.mounts().await?, &cx.engine.namespace);
+    let table = cx.engine.mounts().await?;
+    let parent = &cx.engine.namespace;
     let to_entry = |system: &Arc<Mount>| {
         (
             parent.local_path(system.namespace.path()).to_owned(),
@@ -123,7 +123,8 @@ async fn list_namespaces(
 }
 
 async fn list_visible_namespaces(cx: SysContext<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
-    let (table, parent) = (cx.engine.mounts().await?, &cx.engine.namespace);
+    let table = cx.engine.mounts().await?;
+    let parent = &cx.engine.namespace;
     let effective_policies = &cx.engine.caller()?.effective_policies;
     let alive = table
         .child_namespaces(parent)
@@ -170,7 +171,7 @@ async fn read_namespace(
     )))
 }
 
-/// Has a namespace's `sys/` mount written, and `others`.
+/// Writes a namespace's `sys/` mount and `other_mounts` when the request commits.
 fn save_namespace(
     cx: SysContext<'_>,
     table: &MountTable,
@@ -183,16 +184,15 @@ fn save_namespace(
             "the namespace is being deleted; wait until the deletion has finished",
         ));
     }
+
     let metadata = system.state.custom_metadata.iter();
-    if metadata
-        .map(|(name, value)| name.len() + value.len())
-        .sum::<usize>()
-        > MAX_METADATA_BYTES
-    {
+    let metadata_bytes: usize = metadata.map(|(name, value)| name.len() + value.len()).sum();
+    if metadata_bytes > MAX_METADATA_BYTES {
         return Err(Failure::BadRequest(format!(
             "custom_metadata must not exceed {MAX_METADATA_BYTES} bytes"
         )));
     }
+
     let written: Vec<_> = other_mounts.iter().chain([system]).collect();
     let mut batch = Batch::default();
     table.rewrite(&written, &[], &mut batch)?;
@@ -225,7 +225,7 @@ async fn write_namespace(
     save_namespace(cx, &table, &system, &other_mounts)
 }
 
-/// A child of `parent`, if there can be one of this name.
+/// Validates `name` and returns the child of `parent` with that name.
 pub(crate) fn new_child_namespace(
     parent: &Namespace,
     name: &str,
@@ -237,7 +237,8 @@ pub(crate) fn new_child_namespace(
     }
     if !namespaces::is_valid_name(name) {
         return refused(format!(
-            "{name:?} cannot be used as a namespace name: use letters, digits and '_', with '-' and '.' allowed between them"
+            "{name:?} cannot be used as a namespace name: use letters, digits and '_', \
+             with '-' and '.' allowed between them"
         ));
     }
     let namespace = parent.child(name, id);
@@ -249,7 +250,7 @@ pub(crate) fn new_child_namespace(
     Ok(namespace)
 }
 
-/// Those of a new child, if there is a place for it.
+/// Returns the built-in mounts of a new child namespace, after checking the limits and path conflicts.
 fn initial_mounts(
     cx: SysContext<'_>,
     table: &MountTable,
@@ -269,6 +270,7 @@ fn initial_mounts(
             existing.local_path()
         ));
     }
+
     let mounts = mounts::built_in_mounts(&namespace);
     table
         .check_mount_limit(parent, mounts.len())
@@ -277,7 +279,7 @@ fn initial_mounts(
         .iter()
         .any(|mount| table.has_accessor_collision(mount))
     {
-        // It is decided again, with others.
+        // The request is retried, and generates other accessors.
         return Err(Failure::Overtaken);
     }
     Ok(mounts)
@@ -314,7 +316,7 @@ async fn patch_namespace(
     save_namespace(cx, &table, &system, &[])
 }
 
-/// From this command on it answers no more and its tokens are dead; the leader does the rest (`jobs/namespace_removal.rs`).
+/// Marks the namespace as being deleted. From this command on it serves no requests and its tokens are invalid. The leader removes its data in the background (`jobs/namespace_removal.rs`).
 async fn delete_namespace(
     cx: SysContext<'_>,
     NamespacePath { path }: NamespacePath,
@@ -336,7 +338,7 @@ async fn delete_namespace(
     Response::from_data(&serde_json::json!({ "status": "in-progress" }))
 }
 
-/// The `sys/` mount of the namespace that is to be locked or unlocked. Only the path names it, or it would do so past the policies.
+/// The `sys/` mount of the namespace to lock or unlock. Only the request path names it, because a field would bypass the policies.
 fn lock_target(cx: SysContext<'_>, table: &MountTable) -> Result<Mount, Failure> {
     let descendant = cx.request.path.splitn(4, '/').nth(3);
     let descendant = descendant.map_or_else(String::new, |descendant| [descendant, "/"].concat());
@@ -367,12 +369,12 @@ impl NamespaceUnlockKey {
     }
 }
 
-/// What is stored of an unlock key.
+/// The digest that is stored instead of an unlock key.
 pub(crate) fn unlock_key_digest(unlock_key: &str) -> String {
     hex::encode(Sha256::digest(encoding::trimmed(unlock_key)))
 }
 
-/// Whether the caller can lift or replace a lock without its key. A namespace is locked when its own tokens are not trusted any more.
+/// Whether the caller can remove or replace a lock without its key. Tokens of a locked namespace cannot, because a namespace is locked when its tokens are no longer trusted.
 fn can_override_lock(cx: SysContext<'_>, table: &MountTable) -> Result<bool, Failure> {
     let capabilities = cx.request.rights.unwrap_or_default();
     Ok(capabilities.contains(Capabilities::SUDO)
@@ -408,12 +410,14 @@ async fn unlock_namespace(
             system.namespace.path()
         )));
     };
+
     // Without a key, the `vault` command sends the placeholder of its flag.
     let by_sudo =
         matches!(key.unlock_key.reveal(), "" | "(not set)") && can_override_lock(cx, &table)?;
     if !by_sudo && key.digest() != digest {
         return Err(Failure::bad_request("incorrect unlock key"));
     }
+
     save_namespace(cx, &table, &system, &[])?;
     if by_sudo {
         return warning("Namespace unlocked using sudo capabilities");

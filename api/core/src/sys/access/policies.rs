@@ -1,4 +1,4 @@
-//! `sys/policy`, `sys/policies/…`: policies, and password policies, as they are written and kept.
+//! `sys/policy` and `sys/policies/…`: the endpoints for ACL policies and password policies.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -40,7 +40,7 @@ pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
     ]
 }
 
-/// OpenBao's, for what policies here do not do. Passed over, a policy would live longer than somebody thought, or be written over.
+/// OpenBao's fields for features that are not implemented. If they were ignored, a policy could outlive its intended expiry or be overwritten.
 const UNSUPPORTED_POLICY_FIELDS: &[UnsupportedField] = &[
     UnsupportedField::refused(
         "allow_wildcards_in_identity_templates",
@@ -77,7 +77,8 @@ async fn write_policy(
             "cannot update {name:?} policy"
         )));
     }
-    // Unlike other fields, it is a condition also when it is 0.
+
+    // `cas=0` is a condition too, so unlike the zero value of other unsupported fields it is rejected.
     if cx
         .request
         .fields
@@ -88,6 +89,7 @@ async fn write_policy(
             "cas is not supported: {NO_VERSIONS_REASON}"
         )));
     }
+
     let policy = StoredPolicy {
         policy: decode_if_base64(params.policy),
         allow_slashes_in_identity_templates: params.allow_slashes_in_identity_templates,
@@ -104,6 +106,7 @@ async fn write_policy(
     if let Ok(items) = hcl::parse(&policy.policy) {
         require_level_for_ttls(&items, cx.store.feature_level())?;
     }
+
     cx.store.put(&name, &policy)?;
     if name == params.name {
         return Ok(Response::default());
@@ -140,7 +143,7 @@ fn has_empty_segment(name: &str) -> bool {
     name.split('/').any(str::is_empty)
 }
 
-/// Vault takes a policy in base64 too.
+/// Vault also accepts a base64-encoded policy.
 fn decode_if_base64(text: String) -> String {
     let bytes = encoding::base64(&text).ok();
     bytes
@@ -204,7 +207,8 @@ async fn list_policies(
     cx: Cx<'_, impl Sync>,
     NamePath { name }: NamePath,
 ) -> Result<Data<KeyList>, Failure> {
-    let (folder, page) = (clean_name(&name), cx.page()?);
+    let folder = clean_name(&name);
+    let page = cx.page()?;
     let mut names = policy_names(cx.store, &folder, &page).await?;
     let legacy = name.trim_end_matches('/').legacy_case();
     if legacy != folder {
@@ -231,8 +235,7 @@ async fn list_policies_legacy(
     Ok(TopLevelData(LegacyListPoliciesResponse { keys, policies }))
 }
 
-/// Full names of all policies, or of those in `folder`; the one for wrapping tokens is not shown. `root` comes last in the whole list, as
-/// in Vault.
+/// The full names of all policies, or of those in `folder`. The `response-wrapping` policy is not listed. As in Vault, `root` comes last in an unpaginated list.
 async fn policy_names(
     store: &Transaction<'_>,
     folder: &str,
@@ -276,16 +279,25 @@ async fn write_password_policy(
     let text = policy.clone();
     strongroom_kit::cpu_pool::run_on_cpu_pool(move || password::check(&text)).await??;
     hcl::require_level(&policy, cx.store.feature_level())?;
+
     let mut entropy_source = params.entropy_source;
     let mut response = match entropy_source.as_str() {
         "" | "platform" => Response::default(),
-        "seal" => Response::default().with_warning("the HSM contributes entropy to passwords only on nodes that have an entropy \"seal\" stanza"),
-        other => return Err(Failure::bad_request_multierror(&format!("unsupported entropy source {other}"))),
+        "seal" => Response::default().with_warning(
+            "the HSM contributes entropy to passwords only on nodes that have an entropy \"seal\" \
+             stanza",
+        ),
+        other => {
+            return Err(Failure::bad_request_multierror(&format!(
+                "unsupported entropy source {other}"
+            )));
+        }
     };
     if !entropy_source.is_empty() && !level::can_store_vault_settings(cx) {
         entropy_source.clear();
         response = level::warn_of_dropped(response, &["entropy_source"]);
     }
+
     cx.store.put(
         &params.name,
         &PasswordPolicy {

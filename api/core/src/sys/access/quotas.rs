@@ -1,4 +1,4 @@
-//! `sys/quotas`: how many requests a client may send in a time, and how many leases there may be.
+//! `sys/quotas`: the endpoints for rate limit quotas and lease count quotas.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,7 +19,7 @@ use crate::{
     sys::{Sys, SysContext},
 };
 
-/// Quotas of a kind: all are stored in one record.
+/// The limit per quota type. All quotas are stored in one record.
 const MAX_QUOTAS: usize = 1000;
 const ABSOLUTE_EXEMPT_PATHS_FIELD: &str = "absolute_rate_limit_exempt_paths";
 /// Clients send back the `type` that they have read.
@@ -53,7 +53,7 @@ async fn current_mounts(cx: SysContext<'_>) -> Result<Arc<MountTable>, Failure> 
 
 async fn read_config(cx: SysContext<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
     let mut config = fields::to_object(&load_quotas(cx).await?.config)?;
-    // It is not stored while it is empty.
+    // The field is not serialized while it is empty.
     config
         .entry(ABSOLUTE_EXEMPT_PATHS_FIELD)
         .or_insert(json!([]));
@@ -75,13 +75,14 @@ async fn update_config(
     cx.store.put("", &quotas)
 }
 
-/// Where a quota for `path` and `role` counts.
+/// Resolves a quota's `path` and `role` to the scope that it applies to.
 fn resolve_scope(mounts: &MountTable, path: &str, role: &str) -> Result<QuotaScope, Failure> {
     let refused = |reason: String| Err(Failure::BadRequest(reason));
     let path = path.trim_matches('/');
     if let Err(reason) = validate_path(path) {
         return refused(format!("a quota's path {reason}"));
     }
+
     let not_auth_message = |path: &str| {
         format!("a quota with a role needs the path of an auth method, which {path:?} is not")
     };
@@ -97,6 +98,7 @@ fn resolve_scope(mounts: &MountTable, path: &str, role: &str) -> Result<QuotaSco
             refused(not_auth_message(""))
         };
     }
+
     let route = mounts.route(path).filter(|(mount, _)| !mount.tainted);
     let Some((mount, relative_path)) = route else {
         return refused(format!("invalid mount path \"{path}/\""));
@@ -115,6 +117,7 @@ fn resolve_scope(mounts: &MountTable, path: &str, role: &str) -> Result<QuotaSco
             ));
         }
     }
+
     Ok(QuotaScope {
         namespace,
         mount: mount.accessor.clone(),
@@ -123,7 +126,7 @@ fn resolve_scope(mounts: &MountTable, path: &str, role: &str) -> Result<QuotaSco
     })
 }
 
-/// Adds a quota to `all`, and takes out those of mounts that are gone.
+/// Inserts or replaces a quota, and removes the quotas whose mounts no longer exist.
 fn insert_quota<T>(
     quotas: &mut BTreeMap<String, T>,
     scope_of: impl Fn(&T) -> &QuotaScope,
@@ -148,7 +151,7 @@ fn insert_quota<T>(
     Ok(())
 }
 
-/// Names of quotas whose mounts are there.
+/// Lists the quotas whose mounts still exist.
 fn quota_names<'q, T: 'q>(
     quotas: &'q BTreeMap<String, T>,
     scope_of: impl Fn(&T) -> &QuotaScope,
@@ -258,12 +261,13 @@ async fn write_rate_limit(
     cx: SysContext<'_>,
     params: WriteRateLimitQuotaRequest,
 ) -> Result<(), Failure> {
-    let (mut quotas, mounts) = (load_quotas(cx).await?, current_mounts(cx).await?);
+    let mut quotas = load_quotas(cx).await?;
+    let mounts = current_mounts(cx).await?;
     add_rate_limit(&mut quotas, &mounts, params)?;
     cx.store.put("", &quotas)
 }
 
-/// Checks `new` and adds it to `quotas`.
+/// Validates `params` and adds the quota to `quotas`.
 pub(crate) fn add_rate_limit(
     quotas: &mut Quotas,
     mounts: &MountTable,
@@ -354,12 +358,13 @@ async fn write_lease_count(
     cx: SysContext<'_>,
     params: WriteLeaseCountQuotaRequest,
 ) -> Result<(), Failure> {
-    let (mut quotas, mounts) = (load_quotas(cx).await?, current_mounts(cx).await?);
+    let mut quotas = load_quotas(cx).await?;
+    let mounts = current_mounts(cx).await?;
     add_lease_count(&mut quotas, &mounts, params)?;
     cx.store.put("", &quotas)
 }
 
-/// Checks `new` and adds it to `quotas`.
+/// Validates `params` and adds the quota to `quotas`.
 pub(crate) fn add_lease_count(
     quotas: &mut Quotas,
     mounts: &MountTable,
@@ -376,9 +381,11 @@ pub(crate) fn add_lease_count(
     let scope = resolve_scope(mounts, &params.path, "")?;
     if !scope.inside.is_empty() {
         return Err(Failure::bad_request(
-            "the path of a lease count quota must be a namespace or a mount, not a path within a mount",
+            "the path of a lease count quota must be a namespace or a mount, \
+             not a path within a mount",
         ));
     }
+
     let count = LeaseCountQuota {
         inheritable: params.inheritable.unwrap_or(scope == QuotaScope::default()),
         scope,

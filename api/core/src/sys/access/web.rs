@@ -1,6 +1,6 @@
-//! What browsers may do: `sys/config/cors`, and headers of the pages under `/ui`, `sys/config/ui/headers`.
+//! `sys/config/cors` and `sys/config/ui/headers`: CORS, and the custom headers of the pages under `/ui`.
 //!
-//! All of it is one stored value, [`WebSettings`], which every node knows as of the same moment as the mounts.
+//! The whole configuration is one stored value, [`WebSettings`], which every node caches together with the mount table.
 
 use http::{HeaderName, HeaderValue};
 use schemars::JsonSchema;
@@ -12,9 +12,9 @@ use strongroom_kit::{
 
 use crate::state::web::{CorsConfig, WebSettings};
 
-/// Each is sent with every page.
+/// Limited because every custom header is sent with every page.
 const MAX_HEADERS: usize = 64;
-/// Vault's. What the API knows besides these has to be named.
+/// The request headers that Vault always allows. Any other header must be listed in `allowed_headers`.
 pub const ALWAYS_ALLOWED: [&str; 10] = [
     "Content-Type",
     "Authorization",
@@ -62,33 +62,38 @@ struct WriteCorsConfigRequest {
     allow_credentials: bool,
 }
 
+impl WriteCorsConfigRequest {
+    fn validate(&self) -> Result<(), &'static str> {
+        let origins = &self.allowed_origins;
+        let has_wildcard = origins.iter().any(|origin| origin == "*");
+        if origins.is_empty() {
+            return Err("allowed_origins needs at least one origin, or '*'");
+        }
+        if has_wildcard && origins.len() > 1 {
+            return Err("'*' cannot be combined with other values in allowed_origins");
+        }
+        if has_wildcard && self.allow_credentials {
+            return Err("allow_credentials cannot be combined with the wildcard origin '*'");
+        }
+        if !self.allowed_headers.iter().all(|name| is_header_name(name)) {
+            return Err("allowed_headers contains an invalid header name");
+        }
+        Ok(())
+    }
+}
+
 async fn enable_cors(cx: Cx<'_, impl Sync>, params: WriteCorsConfigRequest) -> Result<(), Failure> {
-    let origins = &params.allowed_origins;
-    let has_wildcard = origins.iter().any(|origin| origin == "*");
-    let reason = if origins.is_empty() {
-        "allowed_origins needs at least one origin, or '*'"
-    } else if has_wildcard && origins.len() > 1 {
-        "'*' cannot be combined with other values in allowed_origins"
-    } else if has_wildcard && params.allow_credentials {
-        "allow_credentials cannot be combined with the wildcard origin '*'"
-    } else if !params
-        .allowed_headers
-        .iter()
-        .all(|name| is_header_name(name))
-    {
-        "allowed_headers contains an invalid header name"
-    } else {
-        let mut web = load_web_config(cx).await?;
-        let allowed = ALWAYS_ALLOWED.into_iter().map(str::to_owned);
-        web.cors = CorsConfig {
-            enabled: true,
-            allowed_origins: params.allowed_origins,
-            allowed_headers: allowed.chain(params.allowed_headers).collect(),
-            allow_credentials: Some(params.allow_credentials),
-        };
-        return cx.store.put("", &web);
+    params.validate().map_err(Failure::bad_request_multierror)?;
+
+    let mut web = load_web_config(cx).await?;
+    let allowed = ALWAYS_ALLOWED.into_iter().map(str::to_owned);
+    web.cors = CorsConfig {
+        enabled: true,
+        allowed_origins: params.allowed_origins,
+        allowed_headers: allowed.chain(params.allowed_headers).collect(),
+        allow_credentials: Some(params.allow_credentials),
     };
-    Err(Failure::bad_request_multierror(reason))
+    cx.store.put("", &web)
 }
 
 fn is_header_name(name: &str) -> bool {
@@ -101,7 +106,7 @@ async fn disable_cors(cx: Cx<'_, impl Sync>, (): ()) -> Result<(), Failure> {
     cx.store.put("", &web)
 }
 
-/// `X-Custom`, as Go writes headers.
+/// Capitalizes a lowercase header name as Go does, for example `X-Custom`.
 fn canonical_header_name(name: &str) -> String {
     let mut is_word_start = true;
     let letters = name.chars().map(|letter| {
@@ -179,6 +184,7 @@ async fn write_header(cx: Cx<'_, impl Sync>, params: UiHeaderRequest) -> Result<
             "values contains an invalid header value",
         ));
     }
+
     let mut web = load_web_config(cx).await?;
     web.headers.insert(name.clone(), params.values);
     if web.headers.len() > MAX_HEADERS {
@@ -187,9 +193,13 @@ async fn write_header(cx: Cx<'_, impl Sync>, params: UiHeaderRequest) -> Result<
         )));
     }
     cx.store.put("", &web)?;
+
     let response = Response::default();
     Ok(if name == "content-security-policy" {
-        response.with_warning("This replaces the default Content-Security-Policy, and may weaken the console's protection.")
+        response.with_warning(
+            "This replaces the default Content-Security-Policy, and may weaken the console's \
+             protection.",
+        )
     } else {
         response
     })

@@ -1,7 +1,6 @@
 //! Response wrapping: a response that can be read exactly once.
 //!
-//! Any request can ask for it (`X-Vault-Wrap-TTL`); the pipeline stores the answer in the cubbyhole of a new token that is good for
-//! nothing else. Here is what can be done with such a token. Taking the answer out, and the token's end, are one command.
+//! Any request can ask for wrapping with `X-Vault-Wrap-TTL`. The pipeline then stores the response in the cubbyhole of a new token that can be used for nothing else. This module has the endpoints for such tokens. Removing the response and revoking the token are one command.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -51,12 +50,12 @@ async fn wrap(
     Ok(Data((**cx.request.fields).clone()))
 }
 
-/// What a token gets that wraps nothing, or nothing any more. Who finds somebody was faster must not take it for a lack of rights.
+/// The error for a token that wraps nothing, or was already unwrapped. It differs from "permission denied" so that a client can tell that another party may have unwrapped the response first.
 pub(crate) fn invalid_wrapping_token() -> Failure {
     Failure::bad_request("wrapping token is not valid or does not exist")
 }
 
-/// Whether a request shows, as its own, the token that it wants to know about or to have the answer of.
+/// Whether the request unwraps, rewraps or looks up a wrapping token and has a client token, which may be that wrapping token.
 pub(crate) fn presents_wrapping_token<B>(request: &http::Request<B>) -> bool {
     let is_wrapping_endpoint = |(folder, name): (&str, &str)| {
         matches!(name, "unwrap" | "rewrap" | "lookup") && folder.ends_with("/sys/wrapping")
@@ -69,7 +68,7 @@ pub(crate) fn presents_wrapping_token<B>(request: &http::Request<B>) -> bool {
         && crate::message::fields::client_token(request.headers()).is_some()
 }
 
-/// The wrapping token that is meant: the caller's own, or another one for which the caller must have the right.
+/// The wrapping token that the request refers to: the `token` field, or else the calling token. The caller must be authorized to use a token other than its own.
 async fn resolve_wrapping_token(
     cx: SysContext<'_>,
     params: &WrappingTokenRequest,
@@ -87,7 +86,7 @@ async fn resolve_wrapping_token(
         .ok_or_else(invalid_wrapping_token)
 }
 
-/// Takes the answer out of `holder`'s cubbyhole, and ends the token.
+/// Removes the response from `holder`'s cubbyhole and revokes the token.
 async fn take_wrapped_response(
     cx: SysContext<'_>,
     holder: &AuthenticatedCaller,
@@ -99,6 +98,7 @@ async fn take_wrapped_response(
         .in_namespace(&cx.engine.namespace)
         .get("cubbyhole/")
         .ok_or_else(invalid_wrapping_token)?;
+
     let cached_token = &holder.cached_token;
     let path = wrapped::response_path(storage, cubbyhole, &cached_token.entry);
     let origin =
@@ -108,8 +108,9 @@ async fn take_wrapped_response(
     let stored = stored.ok_or_else(invalid_wrapping_token)?;
     let wrapped: WrappedResponseRecord = strongroom_kit::record::decode(&stored.value)
         .map_err(|_| Failure::Internal("the stored wrapped response is malformed".to_owned()))?;
+
     let mut batch = Batch::default();
-    // Only one can have it, and nobody once the token has been revoked.
+    // Only one request can get the response, and none after the token was revoked.
     batch.check(&path, Precondition::ModIndex(stored.mod_index));
     if let Some(key) = &cached_token.stored_key {
         batch.check_stored(key.to_vec(), Precondition::ModIndex(cached_token.mod_index));
@@ -118,6 +119,7 @@ async fn take_wrapped_response(
     if token::revoke(storage, &cached_token.id, &cached_token.entry, &mut batch).await? {
         cx.engine.mark_policies_changed();
     }
+
     cx.engine.commit_with_response(batch);
     cx.engine.set_response_origin(origin);
     Ok(Zeroizing::new(
@@ -125,10 +127,10 @@ async fn take_wrapped_response(
     ))
 }
 
-/// What is in the cubbyhole.
+/// The record in a wrapping token's cubbyhole.
 #[derive(Deserialize, Serialize)]
 pub(crate) struct WrappedResponseRecord {
-    /// The whole answer, JSON.
+    /// The complete response body, as JSON.
     pub(crate) response: Secret,
 }
 
@@ -183,7 +185,7 @@ async fn lookup(
     }))
 }
 
-/// What is stored in the cubbyhole for `answer`, a whole one.
+/// Encodes a complete response body as a [`WrappedResponseRecord`].
 pub(crate) fn encode_wrapped_response(response_body: &[u8]) -> Result<ZeroizingVec, Failure> {
     let text = String::from_utf8(response_body.trim_ascii_end().to_vec());
     let text =

@@ -12,8 +12,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Data, Endpoint, Failure, Feature, KeyList, NamePath, Placement, delete as removal, duration,
-    list as listing, read as reading, write as writing,
+    Data, Endpoint, Failure, Feature, KeyList, NamePath, Placement, delete, duration, list, read,
+    write,
 };
 
 use super::{
@@ -30,7 +30,7 @@ use crate::{
 };
 
 const CONFIG: &str = "core/backup/config";
-/// The configuration's revision again, outside the seal wrap.
+/// A copy of the configuration's revision that is not seal-wrapped.
 const REVISION: &str = "core/backup/revision";
 const STATUS: &str = "core/backup/status";
 const LOCATIONS: &str = "core/backup/location";
@@ -52,9 +52,9 @@ pub struct Config {
     pub interval: u64,
     /// Seconds between base snapshots.
     pub base_interval: u64,
-    /// Chains that are kept.
+    /// The number of chains to retain.
     pub retain: u32,
-    /// New with each write: a random ID. If `@` and a timeline follow, retention on that timeline covers the earlier ones too.
+    /// A random ID that changes with each write. If `@` and a timeline follow, retention on that timeline covers the earlier ones too.
     pub revision: String,
     /// The cluster that wrote it, as in `sys/seal-status`. A restored copy in another cluster must not use it.
     pub cluster_id: String,
@@ -72,7 +72,7 @@ fn covers_earlier_timelines(revision: &[u8], timeline: &str) -> bool {
     revision.ends_with(format!("@{timeline}").as_bytes())
 }
 
-/// How far the backup is. Times are milliseconds since the Unix epoch; 0: never.
+/// The progress of the backup. Times are milliseconds since the Unix epoch, and 0 means never.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Status {
@@ -96,7 +96,7 @@ pub struct Status {
     pub oldest_ms: u64,
     /// Chains at the destination.
     pub chains: u32,
-    /// Why the last attempt failed; empty: it did not.
+    /// Why the last attempt failed. Empty if it succeeded.
     pub last_error: String,
     /// Attempts that have failed since one succeeded.
     pub consecutive_errors: u32,
@@ -104,7 +104,7 @@ pub struct Status {
     pub node: String,
 }
 
-/// A number that changes whenever the configuration is stored; `None`: there is none. Nothing is decrypted.
+/// A number that changes whenever the configuration is stored, or `None` if there is no configuration. Nothing is decrypted.
 ///
 /// # Errors
 /// When the state cannot be read.
@@ -130,7 +130,7 @@ pub async fn status(core: &Core) -> Result<Status, StorageError> {
     Ok(get(core, STATUS, Layer::Barrier).await?.unwrap_or_default())
 }
 
-/// Records the status. Only the leader can.
+/// Records the status. Succeeds only on the leader.
 ///
 /// # Errors
 /// See [`StorageError`].
@@ -145,7 +145,7 @@ pub async fn record(core: &Core, status: &Status, deadline: Instant) -> Result<(
 /// The stored key of the status.
 ///
 /// # Errors
-/// When the barrier cannot name it.
+/// When the barrier cannot encrypt the path.
 pub fn status_key(core: &Core) -> Result<Vec<u8>, StorageError> {
     core.storage().stored_key(STATUS)
 }
@@ -163,7 +163,7 @@ pub async fn destinations(core: &Core) -> Result<Vec<Destination>, StorageError>
     Ok(found)
 }
 
-/// To be called before the first write to a destination. Only the leader can.
+/// Marks a destination as used. Call it before the first write there. Succeeds only on the leader.
 ///
 /// # Errors
 /// See [`StorageError`].
@@ -221,19 +221,19 @@ fn encode(record: &impl Serialize) -> Result<Vec<u8>, StorageError> {
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::{Delete, List, Read, Write};
     vec![
-        reading("storage/raft/backup/config",          read,            "Reads the continuous backup configuration").sudo()
+        read  ("storage/raft/backup/config",          read_config,     "Reads the continuous backup configuration").sudo()
             .vault_equivalents("storage/raft/b", &[(Read, "storage/raft/snapshot-auto/config/+")]),
-        writing("storage/raft/backup/config",          write,           "Starts continuous backup, or replaces its configuration").runs_on(Placement::Leader).sudo()
+        write ("storage/raft/backup/config",          write_config,    "Starts continuous backup, or replaces its configuration").runs_on(Placement::Leader).sudo()
             .vault_equivalents("storage/raft/b", &[(Write, "storage/raft/snapshot-auto/config/+"), (Read, "storage/raft/snapshot")]),
-        removal("storage/raft/backup/config",          delete,          "Stops continuous backup and keeps its files").runs_on(Placement::Leader).sudo()
+        delete("storage/raft/backup/config",          delete_config,   "Stops continuous backup and keeps its files").runs_on(Placement::Leader).sudo()
             .vault_equivalents("storage/raft/b", &[(Delete, "storage/raft/snapshot-auto/config/+")]),
-        reading("storage/raft/backup/status",          read_status,     "Returns the age, the restorable range and the last error of continuous backup").runs_on(Placement::Leader)
+        read  ("storage/raft/backup/status",          read_status,     "Returns the age, the restorable range and the last error of continuous backup").runs_on(Placement::Leader)
             .vault_equivalents("storage/raft/b", &[(Read, "storage/raft/snapshot-auto/status/+")]),
-        listing("storage/raft/backup/location",        list_locations,  "Lists the current and former locations of continuous backup").sudo()
+        list  ("storage/raft/backup/location",        list_locations,  "Lists the current and former locations of continuous backup").sudo()
             .vault_equivalents("storage/raft/b", &[(List, "storage/raft/snapshot-auto/config")]),
-        reading("storage/raft/backup/location/{name}", read_location,   "Reads a location of continuous backup").sudo()
+        read  ("storage/raft/backup/location/{name}", read_location,   "Reads a location of continuous backup").sudo()
             .vault_equivalents("storage/raft/b", &[(Read, "storage/raft/snapshot-auto/config/+")]),
-        removal("storage/raft/backup/location/{name}", delete_location, "Forgets a former location of continuous backup and its credentials").runs_on(Placement::Leader).sudo()
+        delete("storage/raft/backup/location/{name}", delete_location, "Forgets a former location of continuous backup and its credentials").runs_on(Placement::Leader).sudo()
             .vault_equivalents("storage/raft/b", &[(Delete, "storage/raft/snapshot-auto/config/+")]),
     ]
 }
@@ -263,36 +263,39 @@ fn seconds(value: &Value, default: u64) -> Option<u64> {
     duration::from_json(value)
 }
 
-fn bad(why: &str) -> Failure {
-    Failure::BadRequest(why.to_owned())
-}
-
-async fn write(
+async fn write_config(
     cx: SysContext<'_>,
-    given: WithDestination<BackupParameters>,
+    request: WithDestination<BackupParameters>,
 ) -> Result<(), Failure> {
     let core = cx.engine.core()?;
     Feature::ContinuousBackup.require(core.storage().feature_level())?;
-    let (destination, given) = (given.destination.checked(cx.request.fields)?, given.own);
-    let interval = seconds(&given.interval, 2)
+
+    let destination = request.destination.checked(cx.request.fields)?;
+    let params = request.own;
+    let interval = seconds(&params.interval, 2)
         .filter(|seconds| (1..=3600).contains(seconds))
-        .ok_or_else(|| bad("interval must be a duration from 1s to 1h"))?;
-    let base_interval = seconds(&given.base_interval, 6 * 3600)
+        .ok_or_else(|| Failure::bad_request("interval must be a duration from 1s to 1h"))?;
+    let base_interval = seconds(&params.base_interval, 6 * 3600)
         .filter(|seconds| (interval..=7 * 24 * 3600).contains(seconds))
-        .ok_or_else(|| bad("base_interval must be a duration from interval to 7 days"))?;
-    let retain = parse_number(&given.retain, 4)
+        .ok_or_else(|| {
+            Failure::bad_request("base_interval must be a duration from interval to 7 days")
+        })?;
+    let retain = parse_number(&params.retain, 4)
         .and_then(|retain| u32::try_from(retain).ok())
         .filter(|retain| (1..=1000).contains(retain))
-        .ok_or_else(|| bad("retain must be a number from 1 to 1000"))?;
+        .ok_or_else(|| Failure::bad_request("retain must be a number from 1 to 1000"))?;
+
     let (mut batch, _) = exclusive_batch(core).await?;
     let location = location_of(&destination);
     DESTINATIONS.put(core, &location, &mut batch).await?;
     let is_new = config_version(core).await?.is_none();
+
     let timeline = cx.engine.node.snapshots().timeline().unwrap_or_default();
-    let earlier = core.storage().get(REVISION, Layer::Barrier).await?;
-    let was_covered = earlier.is_some_and(|it| covers_earlier_timelines(&it.value, &timeline));
+    let old_revision = core.storage().get(REVISION, Layer::Barrier).await?;
+    let was_covered =
+        old_revision.is_some_and(|entry| covers_earlier_timelines(&entry.value, &timeline));
     let mut revision = uuid::Uuid::new_v4().to_string();
-    if given.delete_earlier_timelines || was_covered {
+    if params.delete_earlier_timelines || was_covered {
         revision = format!("{revision}@{timeline}");
     }
     let config = Config {
@@ -303,6 +306,7 @@ async fn write(
         revision,
         cluster_id: cx.engine.node.seal_status().cluster_id.unwrap_or_default(),
     };
+
     // The leader may have recorded a status just after the previous configuration was deleted.
     if is_new {
         batch.delete(STATUS);
@@ -313,7 +317,7 @@ async fn write(
     Ok(())
 }
 
-async fn read(cx: SysContext<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
+async fn read_config(cx: SysContext<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
     let config = config(cx.engine.core()?).await?.ok_or(Failure::NotFound)?;
     let mut data = config.destination.redacted();
     let location = location_id(&config.destination);
@@ -324,7 +328,7 @@ async fn read(cx: SysContext<'_>, (): ()) -> Result<Data<Map<String, Value>>, Fa
     Ok(Data(data))
 }
 
-async fn delete(cx: SysContext<'_>, (): ()) -> Result<(), Failure> {
+async fn delete_config(cx: SysContext<'_>, (): ()) -> Result<(), Failure> {
     let mut batch = Batch::default();
     for path in [CONFIG, REVISION, STATUS] {
         batch.delete(path);
@@ -375,6 +379,7 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, F
     let revision = core.storage().get(REVISION, Layer::Barrier).await?;
     let revision = revision.ok_or(Failure::NotFound)?;
     let mut status = status(core).await?;
+
     // A restore brings the status of another timeline, whose chain does not contain the current data.
     let timeline = cx.engine.node.snapshots().timeline();
     if let Some(timeline) = timeline.filter(|timeline| *timeline != status.timeline) {
@@ -383,10 +388,11 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, F
             ..Status::default()
         };
     }
-    // Without a chain, the index is that of another destination, and only holds the log.
+    // Without a chain, the index belongs to another destination, and serves only to retain the log.
     if status.chain.is_empty() {
         status.last_index = 0;
     }
+
     let is_first = is_first_timeline(
         &cx.engine
             .node
@@ -435,13 +441,13 @@ async fn read_location(
 }
 
 async fn delete_location(cx: SysContext<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
-    check_name(&name).map_err(|_| bad("name must be the ID of a location"))?;
+    check_name(&name).map_err(|_| Failure::bad_request("name must be the ID of a location"))?;
     let core = cx.engine.core()?;
     Feature::ContinuousBackup.require(core.storage().feature_level())?;
     let (mut batch, _) = exclusive_batch(core).await?;
     let current = config(core).await?;
     if current.is_some_and(|config| location_id(&config.destination) == name) {
-        return Err(bad(
+        return Err(Failure::bad_request(
             "continuous backup writes to this location; change or delete its configuration first",
         ));
     }

@@ -29,13 +29,13 @@ pub enum StorageType {
 /// A directory, or a prefix in a bucket. It contains credentials: store it seal-wrapped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Destination {
-    /// The kind.
+    /// The type of storage.
     pub storage_type: StorageType,
     /// An absolute directory, or a key prefix without a slash at either end.
     pub path_prefix: String,
     /// The bucket or container.
     pub bucket: String,
-    /// As given; empty: the cloud's own. See [`Destination::endpoint_url`].
+    /// The endpoint as configured, or empty for the cloud's default. See [`Destination::endpoint_url`].
     pub endpoint: String,
     /// Whether an endpoint without a scheme uses plain HTTP.
     pub disable_tls: bool,
@@ -45,7 +45,7 @@ pub struct Destination {
     pub force_path_style: bool,
     /// S3: `AES256`, `aws:kms`, or empty for the bucket's default.
     pub encryption: String,
-    /// S3: the KMS key; empty: the default one.
+    /// S3: the KMS key, or empty for the default key.
     pub kms_key: String,
     /// The AWS access key ID, or the Azure storage account.
     pub account: String,
@@ -53,7 +53,7 @@ pub struct Destination {
     pub auth_mode: String,
     /// Azure: the managed identity.
     pub client_id: String,
-    /// The AWS secret key, Google service account key or Azure account key; empty: the host's credentials.
+    /// The AWS secret key, Google service account key or Azure account key. If it is empty, the host's credentials are used.
     pub secret: Secret,
     /// The AWS session token.
     pub session_token: Secret,
@@ -156,7 +156,7 @@ fn is_unset(value: &Value) -> bool {
     matches!(text.as_str(), "false" | "f" | "0" | "" | "null")
 }
 
-/// A name that becomes part of a URL.
+/// Validates a name that becomes part of a URL.
 fn check_name(field: &str, name: &str) -> Result<(), Failure> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     require(
@@ -191,12 +191,13 @@ fn azure_domain(environment: &str) -> Option<&'static str> {
 }
 
 impl DestinationFields {
-    /// Validates the fields. `sent`: all fields of the request.
+    /// Validates the fields and builds the destination. `fields` contains all fields of the request.
     ///
     /// # Errors
     /// `BadRequest`, which names the field.
     pub fn checked(self, fields: &Map<String, Value>) -> Result<Destination, Failure> {
-        let (kind, path) = (self.storage_type.clone(), self.path_prefix.clone());
+        let kind = self.storage_type.clone();
+        let path = self.path_prefix.clone();
         let (field_prefix, mut destination) = match kind.as_str() {
             "local" => ("local_", Destination::default()),
             "aws-s3" => ("aws_", self.into_s3()?),
@@ -204,10 +205,14 @@ impl DestinationFields {
             "azure-blob" => ("azure_", self.into_azure()?),
             _ => {
                 return Err(Failure::BadRequest(
-                    "storage_type must be set to \"local\", \"aws-s3\", \"google-gcs\" or \"azure-blob\"".to_owned(),
+                    "storage_type must be set to \"local\", \"aws-s3\", \
+                     \"google-gcs\" or \"azure-blob\""
+                        .to_owned(),
                 ));
             }
         };
+
+        // Reject the fields of other storage types, and unknown fields with a cloud's prefix.
         let schema = schemars::schema_for!(Self);
         for (name, value) in fields {
             let is_cloud = ["aws_", "azure_", "google_"]
@@ -222,6 +227,7 @@ impl DestinationFields {
                 &format!("{name} cannot be used with storage_type {kind:?}"),
             )?;
         }
+
         let prefix = if destination.storage_type == StorageType::Local {
             let dir = path.trim_end_matches('/');
             let is_absolute = dir.starts_with('/') && dir.split('/').all(|part| part != "..");
@@ -238,7 +244,8 @@ impl DestinationFields {
                     && has_names
                     && prefix.len() <= 512
                     && !prefix.contains(char::is_control),
-                "path_prefix must be \"/\" or a path of at most 512 bytes, without control characters and empty, '.' or '..' segments",
+                "path_prefix must be \"/\" or a path of at most 512 bytes, \
+                 without control characters and empty, '.' or '..' segments",
             )?;
             prefix
         };
@@ -252,14 +259,14 @@ impl DestinationFields {
         if self.aws_s3_endpoint.is_empty() || !self.aws_s3_region.is_empty() {
             check_name("aws_s3_region", &self.aws_s3_region)?;
         }
-        let (secret, token) = (
-            self.aws_secret_access_key.reveal(),
-            self.aws_session_token.reveal(),
-        );
+
+        let secret = self.aws_secret_access_key.reveal();
+        let token = self.aws_session_token.reveal();
         require(
             self.aws_access_key_id.is_empty() == secret.is_empty()
                 && (token.is_empty() || !secret.is_empty()),
-            "aws_access_key_id and aws_secret_access_key must be set together, and aws_session_token needs both",
+            "aws_access_key_id and aws_secret_access_key must be set together, \
+             and aws_session_token needs both",
         )?;
         let headers = [
             self.aws_access_key_id.as_str(),
@@ -270,8 +277,10 @@ impl DestinationFields {
             headers
                 .iter()
                 .all(|text| text.bytes().all(|byte| byte.is_ascii_graphic())),
-            "aws_access_key_id, aws_session_token and aws_s3_kms_key must be printable ASCII without spaces",
+            "aws_access_key_id, aws_session_token and aws_s3_kms_key must be printable ASCII \
+             without spaces",
         )?;
+
         let kms = self.aws_s3_enable_kms;
         let aes = self.aws_s3_server_side_encryption;
         require(
@@ -287,6 +296,7 @@ impl DestinationFields {
             (false, true) => "AES256",
             (false, false) => "",
         };
+
         Ok(Destination {
             storage_type: StorageType::S3,
             bucket: self.aws_s3_bucket,
@@ -327,8 +337,10 @@ impl DestinationFields {
         check_endpoint("azure_endpoint", &self.azure_endpoint)?;
         require(
             azure_domain(&self.azure_blob_environment).is_some(),
-            "azure_blob_environment must be AzurePublicCloud, AzureUSGovernmentCloud or AzureChinaCloud",
+            "azure_blob_environment must be AzurePublicCloud, AzureUSGovernmentCloud or \
+             AzureChinaCloud",
         )?;
+
         let key = self.azure_account_key.reveal();
         let mode = match self.azure_auth_mode.as_str() {
             "" => "shared",
@@ -352,6 +364,7 @@ impl DestinationFields {
             mode == "managed" || self.azure_client_id.is_empty(),
             "azure_client_id needs azure_auth_mode \"managed\"",
         )?;
+
         Ok(Destination {
             storage_type: StorageType::Azure,
             auth_mode: mode.to_owned(),
@@ -412,7 +425,8 @@ impl Destination {
     /// The URL that is shown for the file `name`.
     #[must_use]
     pub fn url(&self, name: &str) -> String {
-        let (bucket, key) = (&self.bucket, self.key(name));
+        let bucket = &self.bucket;
+        let key = self.key(name);
         match self.storage_type {
             StorageType::Local => format!("file://{key}"),
             StorageType::S3 => format!("s3://{bucket}/{key}"),

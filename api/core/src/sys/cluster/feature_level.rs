@@ -1,4 +1,4 @@
-//! `sys/storage/raft/feature-level`: the status of a rolling upgrade, and its last step.
+//! `sys/storage/raft/feature-level`: reports the status of a rolling upgrade, and finalizes it.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use crate::{
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        // On any node: during an upgrade the leader may be a version without this endpoint.
+        // Runs on any node, because during an upgrade the leader may run a version without this endpoint.
         read ("storage/raft/feature-level", read_feature_level, "Returns the active feature level and the levels that each node supports"),
         write("storage/raft/feature-level", finalize_upgrade,   "Finalizes an upgrade by raising the feature level, after which older versions cannot start or join")
             .runs_on(Placement::Leader).sudo().response_schema::<FeatureLevelResponse>(),
@@ -97,8 +97,8 @@ async fn finalize_upgrade(
     Ok(match levels.unconfirmed().as_slice() {
         [] => response,
         nodes => response.with_warning(format!(
-            "the cluster is at feature level {level}, but these nodes have not confirmed it yet: {}; do not start an older \
-             version on them",
+            "the cluster is at feature level {level}, but these nodes have not confirmed it yet: \
+             {}; do not start an older version on them",
             nodes.join(", ")
         )),
     })

@@ -22,12 +22,12 @@ use crate::{
     sys::{Sys, SysContext, mounts::endpoints::warn_if_seal_wrap_inactive},
 };
 
-/// Bytes of the source's product name, and of its version.
+/// The maximum length of the source's product name, and of its version.
 const MAX_PRODUCT_FIELD_BYTES: usize = 128;
 /// How long the leader waits for another node's tests of the audit devices.
 const MEMBER_TEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Rows of the table of `sys/`.
+/// The import endpoints. Paths are relative to `sys/`.
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Vec<Endpoint<Sys>> {
     let rows = [
@@ -122,9 +122,10 @@ async fn require_root_and_open_import(sys: &Sys) -> Result<(), Failure> {
     sys.mounts().await?.import.1.require_not_activated()
 }
 
-/// Commits by itself, not with the response: the state, not the request ID, recognizes a retry.
+/// Commits immediately instead of with the response, because retries are recognized by the import state, not by the request ID.
 async fn commit(sys: &Sys, batch: Batch) -> Result<(), Failure> {
-    let (storage, id) = (sys.core()?.storage(), sys.request_id.derive_unique());
+    let storage = sys.core()?.storage();
+    let id = sys.request_id.derive_unique();
     storage.commit_maintenance(batch, &id, sys.deadline).await?;
     Ok(())
 }
@@ -132,7 +133,8 @@ async fn commit(sys: &Sys, batch: Batch) -> Result<(), Failure> {
 async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusResponse>, Failure> {
     let sys = cx.engine;
     require_root_token(sys)?;
-    let (storage, table) = (sys.core()?.storage(), sys.mounts().await?);
+    let storage = sys.core()?.storage();
+    let table = sys.mounts().await?;
     let mut status = ImportStatusResponse::new(&table.import.1, &table);
     if table.import.1.phase == ImportPhase::None {
         status.contents = import::begin::describe_existing_data(storage, &table).await?;
@@ -174,6 +176,8 @@ async fn begin_import(
             "product and product_version must not exceed {MAX_PRODUCT_FIELD_BYTES} bytes"
         )));
     }
+
+    // Discard an interrupted import first. If one round is not enough, the client repeats the request.
     let mut table = sys.mounts().await?;
     if table.import.1.is_incomplete() {
         let is_empty = discard_round(cx, Some(table.version)).await?;
@@ -184,9 +188,11 @@ async fn begin_import(
     }
     if table.import.1.phase != ImportPhase::None {
         return Err(Failure::bad_request(
-            "the cluster already holds an import, which clients may have changed; run `strongroom operator import -discard` first",
+            "the cluster already holds an import, which clients may have changed; \
+             run `strongroom operator import -discard` first",
         ));
     }
+
     let new_import = ImportState {
         phase: ImportPhase::Loading,
         id: uuid::Uuid::new_v4().to_string(),
@@ -222,7 +228,8 @@ async fn load_batch(
     require_root_and_open_import(sys).await?;
     let items: Vec<ImportItem> = record::decode(cx.request.body)
         .map_err(|_| Failure::bad_request("the body is not a batch in this version's format"))?;
-    let (core, batch_id) = (sys.core()?, (id.as_str(), sequence));
+    let core = sys.core()?;
+    let batch_id = (id.as_str(), sequence);
     let load = import::load::load(core, batch_id, items, &sys.request_id, sys.deadline);
     Box::pin(load).await
 }
@@ -240,31 +247,35 @@ async fn test_audit_devices(
 ) -> Result<Data<ImportAuditTestResponse>, Failure> {
     let sys = cx.engine;
     require_root_and_open_import(sys).await?;
-    let (storage, table) = (sys.core()?.storage(), sys.mounts().await?);
+    let storage = sys.core()?.storage();
+    let table = sys.mounts().await?;
     let failures = Box::pin(import::finish::test_devices(storage, &table)).await?;
     Ok(Data(ImportAuditTestResponse { failures }))
 }
 
-/// Has all other nodes test the audit devices, if there are any.
+/// Asks all other nodes to test the import's audit devices, if it has any.
 async fn test_on_members(cx: SysContext<'_>) -> Result<PeerDeviceTestResults, Failure> {
-    let (sys, mut tests) = (cx.engine, PeerDeviceTestResults::default());
+    let sys = cx.engine;
+    let mut tests = PeerDeviceTestResults::default();
     let progress = ImportProgress::read(sys.core()?.storage()).await?;
     if !progress.is_some_and(|(progress, _)| progress.has_devices()) {
         return Ok(tests);
     }
+
     let (mut members, _) = sys.node.cluster().members();
     let own_name = sys.node.health().vitals().name;
     members.retain(|member| member.name != own_name);
-    let (path, mut requests) = ("import/audit-test", Vec::new());
+    let mut requests = Vec::new();
     for member in &members {
         requests.push(read_from_node(
             cx,
             &member.name,
-            path,
+            "import/audit-test",
             "linearizable",
             MEMBER_TEST_TIMEOUT,
         ));
     }
+
     let responses = join_all(requests).await;
     for (member, response) in members.iter().zip(responses) {
         let Ok(Ok(result)) = response.map(serde_json::from_value::<ImportAuditTestResponse>) else {
@@ -299,6 +310,7 @@ async fn finish_import(
     if state.phase == ImportPhase::Loaded && state.id == id && state.items == items {
         return Ok(Data(ImportStatusResponse::new(&state, &table)));
     }
+
     state.loaded_ms = cx.request.now_ms;
     let wants_hsm = table
         .mounts
@@ -307,6 +319,7 @@ async fn finish_import(
     state
         .warnings
         .extend(warn_if_seal_wrap_inactive(sys, wants_hsm).warnings);
+
     let storage = sys.core()?.storage();
     let member_tests = Box::pin(test_on_members(cx)).await?;
     let expected = (id.as_str(), items);
@@ -343,16 +356,18 @@ async fn activate_import(
     }
     if !state.unused_salts.is_empty() && table.audit.1.devices.is_empty() {
         return Err(Failure::bad_request(
-            "the source audited its requests, and none of its audit devices could be enabled; enable an audit device, then activate the import",
+            "the source audited its requests, and none of its audit devices could be enabled; \
+             enable an audit device, then activate the import",
         ));
     }
+
     state.phase = ImportPhase::Active;
     state.activated_ms = cx.request.now_ms;
     state.root_tokens.clear();
     state.enabled_devices.clear();
     let mut batch = Batch::default();
     state.store(&table, &mut batch)?;
-    // With the response, which a retry then gets instead of a refusal.
+    // Commit with the response, so that a retry gets that response instead of an error.
     sys.commit_with_response(batch);
     Ok(Data(ImportStatusResponse::new(&state, &table)))
 }
@@ -363,14 +378,16 @@ async fn discard_import(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusR
     Ok(Data(ImportStatusResponse::new(&table.import.1, &table)))
 }
 
-/// Returns whether the cluster is empty. `decided_on`: the version of the mount table that the decision to discard rests on.
+/// Runs one round of discarding the import, and returns whether the cluster is now empty. `expected_version` is the version of the mount table on which the decision to discard was based.
 async fn discard_round(cx: SysContext<'_>, expected_version: Option<u64>) -> Result<bool, Failure> {
     let sys = cx.engine;
-    let (caller, table) = (require_root_token(sys)?, sys.mounts().await?);
+    let caller = require_root_token(sys)?;
+    let table = sys.mounts().await?;
     if expected_version.is_some_and(|version| version != table.version) {
         return Err(Failure::Overtaken);
     }
-    let (core, now_ms) = (sys.core()?, cx.request.now_ms);
+    let core = sys.core()?;
+    let now_ms = cx.request.now_ms;
     let round =
         import::discard::discard(core, &table, caller, now_ms, &sys.request_id, sys.deadline);
     let is_empty = Box::pin(round).await?;

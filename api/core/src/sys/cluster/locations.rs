@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A location is stored seal-wrapped, with its credentials.
-//! - It is marked as used before its first upload. A deletion leaves its time, which tells it from a loss by a restore.
+//! - It is marked as used before its first upload. A deletion records its time, which distinguishes it from a location that was lost in a restore.
 
 use std::time::Instant;
 
@@ -24,12 +24,12 @@ const RECORD_KIND: &str = "snapshot or backup location";
 pub struct BucketLocation {
     /// The bucket, prefix and credentials.
     pub destination: Destination,
-    /// What the files' names start with.
+    /// The prefix of the file names.
     pub file_prefix: String,
 }
 
 impl BucketLocation {
-    /// An ID that depends on the files, and not on the credentials.
+    /// An ID that depends on where the files are, and not on the credentials.
     pub(super) fn id(&self) -> String {
         let destination = &self.destination;
         let url = format!(
@@ -46,7 +46,7 @@ impl BucketLocation {
 
 /// The folders of one feature's locations. Each has one entry per location ID.
 pub(super) struct LocationStore {
-    /// The feature's endpoints are below `sys/storage/raft/{api}`.
+    /// The feature's endpoints are below `sys/storage/raft/{api_prefix}`.
     pub(super) api_prefix: &'static str,
     pub(super) locations_folder: &'static str,
     pub(super) used_folder: &'static str,
@@ -78,10 +78,12 @@ impl LocationStore {
         location: &BucketLocation,
         batch: &mut Batch,
     ) -> Result<(), Failure> {
-        let (id, existing_ids) = (location.id(), self.ids(core).await?);
+        let id = location.id();
+        let existing_ids = self.ids(core).await?;
         if existing_ids.len() >= MAX_LOCATIONS && !existing_ids.contains(&id) {
             return Err(Failure::BadRequest(format!(
-                "cannot store more than {MAX_LOCATIONS} snapshot locations; delete one under sys/storage/raft/{}/location first",
+                "cannot store more than {MAX_LOCATIONS} snapshot locations; \
+                 delete one under sys/storage/raft/{}/location first",
                 self.api_prefix
             )));
         }
@@ -95,7 +97,7 @@ impl LocationStore {
         Ok(core.storage().get(&path, Layer::Barrier).await?.is_some())
     }
 
-    /// `location` is stored again if an operator has deleted it since the caller read it.
+    /// Marks the location `id` as used. `location` is stored again if an operator has deleted it since the caller read it.
     pub(super) async fn mark_used(
         &self,
         core: &Core,
@@ -106,7 +108,9 @@ impl LocationStore {
         if self.is_used(core, id).await? {
             return Ok(());
         }
-        let (storage, mut batch) = (core.storage(), Batch::default());
+
+        let storage = core.storage();
+        let mut batch = Batch::default();
         if let Some(location) = location {
             let path = format!("{}/{id}", self.locations_folder);
             let key = storage.stored_key(&path)?;

@@ -1,4 +1,4 @@
-//! Who leads, who takes part, and autopilot.
+//! The endpoints for leadership transfer, cluster membership and autopilot.
 
 use std::time::{Duration, Instant};
 
@@ -19,13 +19,13 @@ use crate::{
     sys::{Sys, SysContext},
 };
 
-/// Longest time for a leadership transfer; after that the voters elect by themselves.
+/// The maximum time for a leadership transfer. After it, the voters hold a normal election.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Silent nodes must not be removed sooner, seconds.
+/// The minimum time before an unreachable node may be removed as dead.
 const MIN_DEAD_THRESHOLD_SECS: u64 = 60;
-/// Voters that must stay when silent ones are removed.
+/// The smallest `min_quorum` with which dead nodes may be removed.
 const MIN_CLEANUP_QUORUM: u64 = 3;
-/// A cluster could not tell a healthy node from a dead one with a shorter time, seconds.
+/// With a shorter threshold, a cluster could not tell a healthy node from a dead one.
 const MIN_CONTACT_THRESHOLD_SECS: u64 = 1;
 
 #[rustfmt::skip]
@@ -35,7 +35,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         write("step-down",                            step_down,               "Transfers leadership to another node").runs_on(Leader).sudo().not_idempotent(),
         write("storage/raft/bootstrap/challenge",     join_challenge,          "Issues a challenge to a joining node (used between nodes)").unauthenticated().runs_on(Leader),
-        // It gives out a Raft id that is never used twice: the joiner starts over with a new challenge.
+        // Not idempotent because it assigns a Raft ID that is never reused: the joining node starts over with a new challenge.
         write("storage/raft/bootstrap/answer",        join_answer,             "Verifies a joining node's answer to its challenge, and adds the node to the cluster (used between nodes)").unauthenticated().runs_on(Leader).not_idempotent(),
         write("storage/raft/remove-peer",             remove_peer,             "Removes a node from the cluster").runs_on(Leader),
         write("storage/raft/promote",                 promote,                 "Promotes a non-voter to a voter").runs_on(Leader)
@@ -72,7 +72,7 @@ struct StepDownRequest {
     to: String,
 }
 
-/// `sys/step-down`: returns when another node leads, or at once if there is no other.
+/// `sys/step-down`: returns once another node is the leader, or immediately if there is no other node.
 async fn step_down(cx: SysContext<'_>, params: StepDownRequest) -> Result<(), Failure> {
     let to = Some(params.to).filter(|name| !name.is_empty());
     // A single Vault node steps down and becomes active again, which has the same result.
@@ -173,7 +173,7 @@ async fn read_autopilot_config(
 #[derive(JsonSchema)]
 #[expect(
     dead_code,
-    reason = "for the documentation: `changed` takes the fields as they are sent"
+    reason = "only describes the schema: `apply_autopilot_fields` reads the raw fields"
 )]
 struct UpdateAutopilotConfigRequest {
     /// Whether dead nodes are removed from the cluster automatically. Requires a `min_quorum` of at least 3.
@@ -202,13 +202,14 @@ async fn update_autopilot_config(
     cx: SysContext<'_>,
     _: UntypedParams<(), UpdateAutopilotConfigRequest>,
 ) -> Result<(), Failure> {
-    let (sys, storage) = (cx.engine, cx.engine.core()?.storage());
+    let sys = cx.engine;
+    let storage = sys.core()?.storage();
     let (current, expect) = AutopilotConfig::load(storage).await?;
     let config = apply_autopilot_fields(current, cx.request.fields).map_err(Failure::BadRequest)?;
     storage
         .commit(config.to_batch(expect), &sys.request_id, sys.deadline)
         .await?;
-    // What is stored, not what was decided: this may be the repetition of a request that others have followed.
+    // Read the stored configuration back: this request may be a retry, and later requests may have changed it.
     let (config, _) = AutopilotConfig::load(storage).await?;
     sys.node.cluster().autopilot_changed(&config);
     Ok(())
@@ -238,6 +239,7 @@ fn apply_autopilot_fields(
         Some(value) => duration::from_json(value)
             .ok_or_else(|| format!("{name} must be a duration, such as 10s or 24h")),
     };
+
     config.cleanup_dead_servers = flag("cleanup_dead_servers", config.cleanup_dead_servers)?;
     config.disable_upgrade_migration = flag(
         "disable_upgrade_migration",
@@ -255,6 +257,7 @@ fn apply_autopilot_fields(
         "dead_server_last_contact_threshold",
         config.dead_server_last_contact_threshold,
     )?;
+
     if config.dead_server_last_contact_threshold < MIN_DEAD_THRESHOLD_SECS {
         return Err(format!(
             "dead_server_last_contact_threshold must be at least 1m, not {}",
@@ -300,11 +303,13 @@ fn autopilot_state_json(state: &AutopilotState) -> Map<String, Value> {
             Value::from(names)
         }
     };
+
     let mut servers = Map::new();
-    // Of two of one name, the newer one comes later and is meant.
+    // If two servers have the same name, the newer one comes later and replaces the older.
     for server in &state.servers {
         servers.insert(server.name.clone(), autopilot_server_json(server));
     }
+
     let mut data = Map::new();
     let mut put = |name: &str, value: Value| data.insert(name.to_owned(), value);
     let healthy = !state.servers.is_empty() && state.servers.iter().all(|server| server.healthy);
@@ -320,10 +325,12 @@ fn autopilot_state_json(state: &AutopilotState) -> Map<String, Value> {
     put("voters", names(&|server| server.voter).into());
     put("non_voters", none_if_empty(names(&|server| !server.voter)));
     put("servers", servers.into());
+
     let zones = redundancy_zones_json(state);
     if !zones.is_empty() {
         put("redundancy_zones", zones.into());
     }
+
     let upgrade = &state.upgrade;
     put(
         "upgrade_info",
@@ -340,7 +347,7 @@ fn autopilot_state_json(state: &AutopilotState) -> Map<String, Value> {
     data
 }
 
-/// Waits for its zone's voter to fail.
+/// Whether the server is a standby that is promoted when the voter of its zone fails.
 fn is_standby(server: &AutopilotServer) -> bool {
     !server.voter && !server.non_voter && !server.redundancy_zone.is_empty()
 }
@@ -358,6 +365,7 @@ fn autopilot_server_json(server: &AutopilotServer) -> Value {
         (false, true) => "voter",
         (false, false) => "non-voter",
     };
+
     let mut server_json = json!({
         "id": server.name,
         "name": server.name,
@@ -383,7 +391,7 @@ fn autopilot_server_json(server: &AutopilotServer) -> Value {
     server_json
 }
 
-/// By zone: who is there, who votes, and how many of them may fail before nobody of the zone can vote.
+/// For each redundancy zone: its servers, its voters, and how many servers can fail while one that may vote remains.
 fn redundancy_zones_json(state: &AutopilotState) -> Map<String, Value> {
     let mut zones = Map::new();
     for server in &state.servers {

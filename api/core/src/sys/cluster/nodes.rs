@@ -1,4 +1,4 @@
-//! `sys/nodes`: the health of every node. This node asks the others with the caller's token, which each authorises for itself.
+//! `sys/nodes`: the health of every node. This node queries the others with the caller's token, and each of them authorizes the request itself.
 
 use std::{
     collections::BTreeMap,
@@ -19,9 +19,9 @@ use crate::{
     sys::{Sys, SysContext},
 };
 
-/// Who has not said anything by then is shown without.
+/// A node that has not responded within this time is listed without a report.
 const HEALTH_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same for a node that asks its seal first.
+/// The timeout for an unseal trial, which is longer because the node calls its seal first.
 const UNSEAL_TRIAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[rustfmt::skip]
@@ -55,15 +55,15 @@ struct NodesHealthResponse {
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
 enum NodeHealthResponse {
-    Own {
+    Local {
         #[serde(flatten)]
         vitals: Box<NodeVitals>,
         /// The damage that the node has found in its storage and not repaired yet.
         #[serde(skip_serializing_if = "Option::is_none")]
         storage_damage: Option<String>,
     },
-    Other(Value),
-    Nothing {
+    Remote(Value),
+    Unreachable {
         /// Why nothing is known.
         error: String,
     },
@@ -71,7 +71,7 @@ enum NodeHealthResponse {
 
 impl NodeHealthResponse {
     fn for_local_node(cx: SysContext<'_>, vitals: NodeVitals) -> Self {
-        Self::Own {
+        Self::Local {
             vitals: Box::new(vitals),
             storage_damage: cx.engine.node.health().storage_damage(),
         }
@@ -91,7 +91,7 @@ async fn read_node(
         return Err(Failure::NotFound);
     }
     match fetch_node_report(cx, &params.name, "", HEALTH_REPORT_TIMEOUT).await {
-        Ok(report) => Ok(Data(NodeHealthResponse::Other(report))),
+        Ok(report) => Ok(Data(NodeHealthResponse::Remote(report))),
         Err(reason) => Err(Failure::Unavailable(reason)),
     }
 }
@@ -104,8 +104,8 @@ async fn read_all_nodes(cx: SysContext<'_>, (): ()) -> Result<Data<NodesHealthRe
     let reports = others.map(async |name| {
         let report = fetch_node_report(cx, &name, "", HEALTH_REPORT_TIMEOUT).await;
         let report = report.map_or_else(
-            |error| NodeHealthResponse::Nothing { error },
-            NodeHealthResponse::Other,
+            |error| NodeHealthResponse::Unreachable { error },
+            NodeHealthResponse::Remote,
         );
         (name, report)
     });
@@ -137,7 +137,7 @@ async fn read_unseal_trial(
     result.map(Data).map_err(Failure::Unavailable)
 }
 
-/// `Err`: the node does not serve.
+/// Tests whether the node `name` could auto-unseal. Returns an error if that node is not serving requests.
 async fn run_unseal_trial(cx: SysContext<'_>, name: &str) -> Result<UnsealTrialResponse, String> {
     let node = &cx.engine.node;
     if node.health().vitals().name != name {
@@ -167,10 +167,10 @@ async fn restart_check(
         return Err(Failure::NotFound);
     }
     let voters = members.iter().filter(|member| member.voter);
-    let others = voters.clone().filter(|member| member.name != name);
-    let others = join_all(others.map(|member| run_unseal_trial(cx, &member.name)));
-    let (target_trial, others) = join(run_unseal_trial(cx, &name), others).await;
-    let reasons = restart_blockers(&target_trial, &others, voters.count());
+    let other_voters = voters.clone().filter(|member| member.name != name);
+    let trials = join_all(other_voters.map(|member| run_unseal_trial(cx, &member.name)));
+    let (target_trial, other_trials) = join(run_unseal_trial(cx, &name), trials).await;
+    let reasons = restart_blockers(&target_trial, &other_trials, voters.count());
     if reasons.is_empty() {
         return Ok(Data(RestartCheckResponse { safe: true }));
     }
@@ -180,7 +180,7 @@ async fn restart_check(
     )))
 }
 
-/// What speaks against stopping a node, by its `own` trial and those of the `others` among so many `voters`.
+/// The reasons not to stop a node, based on its own unseal trial and those of the other voters. `voters` is the total number of voters.
 fn restart_blockers(
     target_trial: &Result<UnsealTrialResponse, String>,
     other_trials: &[Result<UnsealTrialResponse, String>],
@@ -202,7 +202,8 @@ fn restart_blockers(
         }
         Ok(_) => {}
     }
-    // With one or two voters no restart keeps a quorum: waiting helps only while another one is away.
+
+    // With one or two voters no restart keeps a quorum, so waiting helps only while another voter is unavailable.
     if serving.len() <= voters / 2 && serving.len() < other_trials.len() {
         reasons.push(format!(
             "only {} of {voters} voters would be left, so there would be no quorum",
@@ -212,7 +213,7 @@ fn restart_blockers(
     reasons
 }
 
-/// What the node of this name says of itself, at its own path or `below` it.
+/// Reads `sys/nodes/{name}{path_suffix}` from the node `name` itself.
 async fn fetch_node_report(
     cx: SysContext<'_>,
     name: &str,
@@ -221,11 +222,11 @@ async fn fetch_node_report(
 ) -> Result<Value, String> {
     let encoded = percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC);
     let path = format!("nodes/{encoded}{path_suffix}");
-    // How it is matters most when there is no leader.
+    // A stale read, because a node's health matters most when there is no leader.
     read_from_node(cx, name, &path, "stale", timeout).await
 }
 
-/// Has the node of this name read `path`, which is below `sys/`, with the caller's token. Returns the response's data.
+/// Reads `path`, which is relative to `sys/`, from the node `name` with the caller's token. Returns the response's data.
 pub(super) async fn read_from_node(
     cx: SysContext<'_>,
     name: &str,
@@ -240,6 +241,7 @@ pub(super) async fn read_from_node(
         .header(&CONSISTENCY, consistency)
         .body(Bytes::new())
         .map_err(|error| error.to_string())?;
+
     let deadline = cx.engine.deadline.min(Instant::now() + timeout);
     let response = cx
         .engine
@@ -248,6 +250,7 @@ pub(super) async fn read_from_node(
         .ask_member(name, request, deadline)
         .await;
     let response = response.map_err(|error| error.to_string())?;
+
     match response.status() {
         StatusCode::OK => {}
         StatusCode::SERVICE_UNAVAILABLE => {

@@ -1,12 +1,11 @@
-//! `sys/storage/raft/snapshot-auto`: schedules of snapshots that the leader takes by itself.
+//! `sys/storage/raft/snapshot-auto`: the schedules of snapshots that the leader takes automatically.
 //!
-//! In: parameters as Vault's Enterprise edition takes them. Out: schedules and their outcomes, kept behind the barrier;
-//! the node carries them out.
+//! In: Vault Enterprise's parameters. Out: schedules and their status, stored behind the barrier. The node executes the schedules.
 //!
 //! Invariants
 //! - A schedule holds no credentials: one that writes to a bucket names its location.
 //! - A schedule is refused if another one writes the same files.
-//! - What came of the last attempt is kept with the data, so that a new leader goes on where the last one was.
+//! - The status of the last attempt is replicated with the data, so that a new leader continues the schedule where the previous one stopped.
 
 use std::{
     os::unix::fs::MetadataExt as _,
@@ -18,8 +17,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Data, Endpoint, Failure, Feature, KeyList, NamePath, Placement, delete as removal, duration,
-    list as listing, read as reading, write as writing,
+    Data, Endpoint, Failure, Feature, KeyList, NamePath, Placement, delete, duration, list, read,
+    write,
 };
 
 use super::{
@@ -39,51 +38,50 @@ use crate::{
 
 const SCHEDULES_FOLDER: &str = "core/snapshot-auto/config";
 const STATUS_FOLDER: &str = "core/snapshot-auto/status";
-/// Written with every new schedule.
+/// Written by every [`exclusive_batch`], so that concurrent changes conflict.
 const CHANGE_MARKER_PATH: &str = "core/snapshot-auto/changes";
-/// Longest name of a schedule, bytes.
+/// The maximum length of a schedule's name or file prefix.
 const MAX_NAME_BYTES: usize = 128;
-/// Schedules there may be.
 const MAX_SCHEDULES: usize = 32;
-/// Seconds.
 const MIN_INTERVAL_SECS: u64 = 1;
 const MAX_INTERVAL_SECS: u64 = 366 * 24 * 3600;
 /// A recorded start may be this far ahead of the clock, because the clocks of two leaders differ.
 const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 const STAT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Ends [`SnapshotScheduleStatus::last_error`] from a restore until `delete_earlier_timelines`, at feature level 1, which has no `restored_ms`.
-pub const RETENTION_SUSPENDED: &str = "no snapshot is deleted after a restore until the schedule is written with delete_earlier_timelines=true";
+/// The suffix of [`SnapshotScheduleStatus::last_error`] from a restore until a write with `delete_earlier_timelines`. Used at feature level 1, which has no `restored_ms`.
+pub const RETENTION_SUSPENDED: &str = "no snapshot is deleted after a restore until the schedule \
+    is written with delete_earlier_timelines=true";
 
-/// One schedule.
+/// A stored snapshot schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotSchedule {
     /// Seconds between two snapshots.
     pub interval: u64,
-    /// Snapshots that are kept.
+    /// The number of snapshots to retain.
     pub retain: u32,
-    /// Directory, absolute; or the prefix in the bucket, as it was given.
+    /// An absolute directory, or the prefix in the bucket exactly as it was configured.
     pub path_prefix: String,
-    /// What the files' names start with.
+    /// The prefix of the file names.
     pub file_prefix: String,
-    /// Bytes that all snapshots of the schedule may take together; 0: no limit.
+    /// The maximum total size of the schedule's snapshots, in bytes. 0 means no limit.
     pub local_max_space: u64,
-    /// The ID of its [`BucketLocation`]; empty: it writes to a directory.
+    /// The ID of its [`BucketLocation`]. Empty if it writes to a directory.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub location: String,
-    /// For a bucket: differs after each write of the schedule.
+    /// Set only for a bucket. It changes with each write of the schedule.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
 }
 
-/// What came of the attempts of a schedule so far. Times are milliseconds since the Unix epoch; 0: never.
+/// The results of a schedule's attempts. Times are milliseconds since the Unix epoch, and 0 means never.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SnapshotScheduleStatus {
     /// Start of the last attempt.
     pub last_start_ms: u64,
-    /// Its end.
+    /// End of the last attempt.
     pub last_end_ms: u64,
-    /// Why it failed; empty: it did not.
+    /// Why the last attempt failed. Empty if it succeeded.
     pub last_error: String,
     /// URL of the last snapshot that was taken.
     pub last_url: String,
@@ -94,7 +92,7 @@ pub struct SnapshotScheduleStatus {
     /// The cluster that last ran or wrote the schedule, and its numbers of restores and quorum recoveries.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub timeline: String,
-    /// When the schedule came back with a restore. Retention leaves earlier files alone, and those that name another timeline.
+    /// When a restore brought the schedule back. Retention does not delete earlier files, or those that name another timeline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restored_ms: Option<u64>,
 }
@@ -115,7 +113,7 @@ impl SnapshotScheduleStatus {
         }
     }
 
-    /// As [`SnapshotScheduleStatus::next_ms`], but `now_ms` if the last attempt is dated in the future: the clock was wrong then, or is now.
+    /// Like [`SnapshotScheduleStatus::next_ms`], but returns `now_ms` if the last attempt is dated in the future, which means that the clock was or is wrong.
     #[must_use]
     pub fn due_ms(&self, schedule: &SnapshotSchedule, now_ms: u64) -> u64 {
         let skew = MAX_CLOCK_SKEW_MS.min(schedule.interval.saturating_mul(1000));
@@ -125,7 +123,7 @@ impl SnapshotScheduleStatus {
         self.next_ms(schedule)
     }
 
-    /// The pause before a failure is retried.
+    /// The delay before a failed attempt is retried.
     #[must_use]
     pub fn retry_delay(&self) -> Duration {
         Duration::from_secs(15 << self.consecutive_errors.min(8))
@@ -149,7 +147,7 @@ impl SnapshotScheduleStatus {
         self.last_error.ends_with(RETENTION_SUSPENDED)
     }
 
-    /// Whether it was recorded by another cluster than the one whose timeline is `current`.
+    /// Whether the status was recorded by a cluster other than the one whose timeline is `current`.
     #[must_use]
     pub fn is_of_other_cluster(&self, current: &str) -> bool {
         !self.timeline.is_empty() && self.timeline.split('/').next() != current.split('/').next()
@@ -162,7 +160,7 @@ pub fn is_first_timeline(timeline: &str) -> bool {
     timeline.split_once('/').is_none_or(|(_, rest)| rest == "0")
 }
 
-/// Every schedule with what came of it, by name. One that cannot be decoded is left out.
+/// Every schedule with its name and status. A schedule that cannot be decoded is skipped.
 ///
 /// # Errors
 /// When the state cannot be read.
@@ -172,7 +170,7 @@ pub async fn schedules(
     Ok(schedules_and_unreadable(core).await?.0)
 }
 
-/// As [`schedules`], with the number of those that were left out.
+/// Like [`schedules`], and also returns the number of skipped schedules.
 ///
 /// # Errors
 /// When the state cannot be read.
@@ -196,9 +194,9 @@ pub async fn schedules_and_unreadable(
                 tracing::warn!(%error, "skipping an unreadable snapshot schedule");
                 unreadable += 1;
             }
-            (schedule, outcome) => {
+            (schedule, status) => {
                 if let Some(schedule) = schedule? {
-                    entries.push((name, schedule, outcome?.unwrap_or_default()));
+                    entries.push((name, schedule, status?.unwrap_or_default()));
                 }
             }
         }
@@ -206,7 +204,7 @@ pub async fn schedules_and_unreadable(
     Ok((entries, unreadable))
 }
 
-/// A schedule other than `name` that writes the same files as `schedule`, to a directory of this node.
+/// The name of a schedule other than `name` that writes the same files as `schedule` to a directory of this node.
 ///
 /// # Errors
 /// When the state cannot be read.
@@ -230,7 +228,7 @@ pub async fn directory_user(
     Ok(None)
 }
 
-/// Also through a symbolic link or a second mount. A directory that is missing or does not respond can only be compared by its path.
+/// Whether two paths are the same directory, including through a symbolic link or a second mount. A directory that is missing or does not respond can only be compared by its path.
 async fn is_same_directory(left: &str, right: &str) -> bool {
     async fn device_and_inode(path: &str) -> Option<(u64, u64)> {
         let found = tokio::time::timeout(STAT_TIMEOUT, tokio::fs::metadata(path)).await;
@@ -243,7 +241,7 @@ async fn is_same_directory(left: &str, right: &str) -> bool {
     first.is_some() && first == device_and_inode(right).await
 }
 
-/// Records what came of an attempt. Only the leader can.
+/// Records a schedule's status after an attempt. Succeeds only on the leader.
 ///
 /// # Errors
 /// See [`StorageError`].
@@ -281,12 +279,12 @@ async fn load_record<T: serde::de::DeserializeOwned>(
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        listing("storage/raft/snapshot-auto/config",         list_schedules,   "Lists the automated snapshot schedules").sudo(),
-        reading("storage/raft/snapshot-auto/config/{name}", read_schedule,   "Reads an automated snapshot schedule").sudo(),
-        writing("storage/raft/snapshot-auto/config/{name}", write_schedule,  "Creates or replaces an automated snapshot schedule").runs_on(Placement::Leader).sudo()
+        list  ("storage/raft/snapshot-auto/config",        list_schedules,       "Lists the automated snapshot schedules").sudo(),
+        read  ("storage/raft/snapshot-auto/config/{name}", read_schedule,        "Reads an automated snapshot schedule").sudo(),
+        write ("storage/raft/snapshot-auto/config/{name}", write_schedule,       "Creates or replaces an automated snapshot schedule").runs_on(Placement::Leader).sudo()
             .vault_equivalents("storage/raft/snapshot-", &[(strongroom_kit::Operation::Read, "storage/raft/snapshot")]),
-        removal("storage/raft/snapshot-auto/config/{name}", delete_schedule, "Deletes an automated snapshot schedule").runs_on(Placement::Leader).sudo(),
-        reading("storage/raft/snapshot-auto/status/{name}", read_schedule_status, "Returns the result of a schedule's last snapshot and the time of its next one"),
+        delete("storage/raft/snapshot-auto/config/{name}", delete_schedule,      "Deletes an automated snapshot schedule").runs_on(Placement::Leader).sudo(),
+        read  ("storage/raft/snapshot-auto/status/{name}", read_schedule_status, "Returns the result of a schedule's last snapshot and the time of its next one"),
     ]
 }
 
@@ -305,7 +303,7 @@ async fn read_schedule(
     if !schedule.location.is_empty() {
         let location = snapshot_locations::get(core, &schedule.location).await?;
         data.extend(location.ok_or(Failure::NotFound)?.destination.redacted());
-        // With its slashes, or Terraform would plan a change each time.
+        // Return the prefix with its original slashes, or Terraform would plan a change each time.
         data.insert("path_prefix".to_owned(), schedule.path_prefix.into());
         data.remove("revision");
     }
@@ -324,10 +322,12 @@ async fn write_schedule(
     cx: SysContext<'_>,
     params: WithDestination<WriteSnapshotScheduleRequest>,
 ) -> Result<(), Failure> {
-    let (sys, name) = (cx.engine, params.own.name.clone());
+    let sys = cx.engine;
+    let name = params.own.name.clone();
     let core = sys.core()?;
     let storage = core.storage();
     check_name(&name)?;
+
     let (mut batch, last_change_index) = exclusive_batch(core).await?;
     let existing_names = storage.list(SCHEDULES_FOLDER).await?;
     if existing_names.len() >= MAX_SCHEDULES && !existing_names.contains(&name) {
@@ -335,10 +335,12 @@ async fn write_schedule(
             "cannot create more than {MAX_SCHEDULES} snapshot schedules; delete one first"
         )));
     }
+
     let deletes_earlier = params.own.delete_earlier_timelines;
     let (mut schedule, destination) = validate_schedule(params, cx.request.fields)?;
     let is_bucket = destination.storage_type != StorageType::Local;
     Feature::VaultSettings.require_for("storage_type", is_bucket, storage.feature_level())?;
+
     let conflicting_schedule = if is_bucket {
         let location = BucketLocation {
             destination,
@@ -351,29 +353,29 @@ async fn write_schedule(
     } else {
         directory_user(core, &name, &schedule).await?
     };
-    if let Some(other) =
-        conflicting_schedule.filter(|conflicting_schedule| *conflicting_schedule != name)
+    if let Some(other) = conflicting_schedule
+        && other != name
     {
         return Err(bad_request(format!(
             "the schedule {other:?} writes the same files; use another path_prefix or file_prefix"
         )));
     }
 
-    let earlier = match load_record(storage, STATUS_FOLDER, &name).await {
+    let previous = match load_record(storage, STATUS_FOLDER, &name).await {
         Err(StorageError::Malformed(_)) => None,
-        earlier => earlier?,
+        previous => previous?,
     };
     let mut timeline = String::new();
     if storage.feature_level() >= Feature::VaultSettings.level() {
         timeline = sys.node.snapshots().schedule_timeline().unwrap_or_default();
     }
-    let earlier: SnapshotScheduleStatus = earlier.unwrap_or_default();
-    let mut outcome = outcome_after_write(earlier.clone(), &schedule, timeline);
+    let previous: SnapshotScheduleStatus = previous.unwrap_or_default();
+    let mut status = status_after_write(previous.clone(), &schedule, timeline);
     if !deletes_earlier {
-        keep_earlier_timelines(&mut outcome, &earlier, cx.request.now_ms);
+        keep_earlier_timelines(&mut status, &previous, cx.request.now_ms);
     }
-    let json =
-        serde_json::to_vec(&outcome).map_err(|error| Failure::Internal(error.to_string()))?;
+
+    let json = serde_json::to_vec(&status).map_err(|error| Failure::Internal(error.to_string()))?;
     batch.put(format!("{STATUS_FOLDER}/{name}"), json, Layer::Barrier);
     let json =
         serde_json::to_vec(&schedule).map_err(|error| Failure::Internal(error.to_string()))?;
@@ -382,47 +384,46 @@ async fn write_schedule(
     Ok(())
 }
 
-/// Retention covers the files from before a restore again. New settings of a bucket are tried at once. A working directory keeps
-/// its pace, or a tool that writes the schedule regularly would replace its snapshots.
-fn outcome_after_write(
-    earlier: SnapshotScheduleStatus,
+/// The status after a write of the schedule. Retention covers the files from before a restore again, and new settings of a bucket are tried immediately. A schedule that writes to a directory without errors keeps its timing, or a tool that writes the schedule regularly would replace its snapshots.
+fn status_after_write(
+    previous: SnapshotScheduleStatus,
     schedule: &SnapshotSchedule,
     timeline: String,
 ) -> SnapshotScheduleStatus {
     let starts_over = !schedule.location.is_empty()
-        || earlier.is_of_other_cluster(&timeline)
-        || earlier.is_retention_suspended()
-        || (earlier.consecutive_errors > 0 && !earlier.has_only_retention_failed());
+        || previous.is_of_other_cluster(&timeline)
+        || previous.is_retention_suspended()
+        || (previous.consecutive_errors > 0 && !previous.has_only_retention_failed());
     SnapshotScheduleStatus {
         timeline,
         restored_ms: None,
         ..if starts_over {
             SnapshotScheduleStatus::default()
         } else {
-            earlier
+            previous
         }
     }
 }
 
-/// Carries the protection of the files from before a restore over a write of the schedule.
+/// Keeps the files from before a restore exempt from retention across a write of the schedule.
 fn keep_earlier_timelines(
-    outcome: &mut SnapshotScheduleStatus,
-    earlier: &SnapshotScheduleStatus,
+    status: &mut SnapshotScheduleStatus,
+    previous: &SnapshotScheduleStatus,
     now_ms: u64,
 ) {
-    if outcome.timeline.is_empty() {
-        if earlier.is_retention_suspended() {
-            RETENTION_SUSPENDED.clone_into(&mut outcome.last_error);
+    if status.timeline.is_empty() {
+        if previous.is_retention_suspended() {
+            RETENTION_SUSPENDED.clone_into(&mut status.last_error);
         }
-    } else if earlier.timeline == outcome.timeline {
-        outcome.restored_ms = earlier.restored_ms;
-    } else if !is_first_timeline(&outcome.timeline) {
+    } else if previous.timeline == status.timeline {
+        status.restored_ms = previous.restored_ms;
+    } else if !is_first_timeline(&status.timeline) {
         // The schedule has not run since the restore, or the restore has removed it.
-        outcome.restored_ms = Some(now_ms);
+        status.restored_ms = Some(now_ms);
     }
 }
 
-/// A batch that conflicts with every other one from here, and the log index of the last. Of two at once, the second looks again.
+/// Returns a batch that conflicts with every other batch from this function, and the log index of the last one committed. Of two concurrent requests, the second is retried.
 pub(super) async fn exclusive_batch(core: &Core) -> Result<(Batch, Option<u64>), Failure> {
     let storage = core.storage();
     let marker_key = storage.stored_key(CHANGE_MARKER_PATH)?;
@@ -467,7 +468,7 @@ async fn read_schedule_status(
 ) -> Result<Data<Map<String, Value>>, Failure> {
     let core = cx.engine.core()?;
     let schedule = require_schedule(core, &name).await?;
-    let outcome: SnapshotScheduleStatus = load_record(core.storage(), STATUS_FOLDER, &name)
+    let status: SnapshotScheduleStatus = load_record(core.storage(), STATUS_FOLDER, &name)
         .await?
         .unwrap_or_default();
     let timeline = cx
@@ -476,22 +477,23 @@ async fn read_schedule_status(
         .snapshots()
         .schedule_timeline()
         .unwrap_or_default();
-    let is_restored = outcome.restored_ms.is_some()
-        || outcome.is_retention_suspended()
-        || (!outcome.timeline.is_empty() && outcome.timeline != timeline);
+    let is_restored = status.restored_ms.is_some()
+        || status.is_retention_suspended()
+        || (!status.timeline.is_empty() && status.timeline != timeline);
+
     Ok(Data(to_json_object(&json!({
         "keeps_earlier_timelines": is_restored,
-        "consecutive_errors": outcome.consecutive_errors,
-        "last_snapshot_start": rfc3339(outcome.last_start_ms),
-        "last_snapshot_end": rfc3339(outcome.last_end_ms),
-        "last_snapshot_error": outcome.last_error,
-        "last_snapshot_url": outcome.last_url,
-        "last_snapshot_node": outcome.node,
-        "next_snapshot_start": rfc3339(outcome.due_ms(&schedule, cx.request.now_ms)),
+        "consecutive_errors": status.consecutive_errors,
+        "last_snapshot_start": rfc3339(status.last_start_ms),
+        "last_snapshot_end": rfc3339(status.last_end_ms),
+        "last_snapshot_error": status.last_error,
+        "last_snapshot_url": status.last_url,
+        "last_snapshot_node": status.node,
+        "next_snapshot_start": rfc3339(status.due_ms(&schedule, cx.request.now_ms)),
     }))?))
 }
 
-/// Milliseconds since the Unix epoch as text; `None` for 0.
+/// Formats milliseconds since the Unix epoch. Returns `None` for 0.
 pub(super) fn rfc3339(ms: u64) -> Option<String> {
     let ms = i64::try_from(ms).ok().filter(|ms| *ms > 0)?;
     let time = jiff::Timestamp::from_millisecond(ms).ok()?;
@@ -506,7 +508,8 @@ pub(super) fn check_name(name: &str) -> Result<(), Failure> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if name.len() > MAX_NAME_BYTES || !name.chars().all(is_allowed) || name.starts_with('.') {
         return Err(bad_request(format!(
-            "a schedule name must consist of at most {MAX_NAME_BYTES} letters, digits, '-', '_' and '.', and must not start with '.'"
+            "a schedule name must consist of at most {MAX_NAME_BYTES} letters, digits, '-', \
+             '_' and '.', and must not start with '.'"
         )));
     }
     Ok(())
@@ -541,10 +544,12 @@ fn validate_schedule(
     params: WithDestination<WriteSnapshotScheduleRequest>,
     fields: &Map<String, Value>,
 ) -> Result<(SnapshotSchedule, Destination), Failure> {
-    let (destination, params) = (params.destination.checked(fields)?, params.own);
+    let destination = params.destination.checked(fields)?;
+    let params = params.own;
     if params.autoload_enabled {
         return Err(bad_request("autoload_enabled is not supported"));
     }
+
     let interval = duration::from_json(&params.interval)
         .filter(|seconds| (MIN_INTERVAL_SECS..=MAX_INTERVAL_SECS).contains(seconds))
         .ok_or_else(|| bad_request("interval must be a duration from 1s to 366 days"))?;
@@ -558,6 +563,7 @@ fn validate_schedule(
     if is_bucket && local_max_space > 0 {
         return Err(bad_request("local_max_space needs storage_type \"local\""));
     }
+
     let file_prefix = params
         .file_prefix
         .unwrap_or_else(|| "vault-snapshot".to_owned());
@@ -575,12 +581,16 @@ fn validate_schedule(
             "file_prefix must not contain control characters",
         ));
     }
-    let path_prefix = fields.get("path_prefix").and_then(Value::as_str);
-    let path_prefix = path_prefix.filter(|_| is_bucket);
+
+    // A bucket's prefix is stored as it was sent, so that a read returns it unchanged.
+    let path_prefix = match fields.get("path_prefix").and_then(Value::as_str) {
+        Some(sent) if is_bucket => sent.to_owned(),
+        Some(_) | None => destination.path_prefix.clone(),
+    };
     let schedule = SnapshotSchedule {
         interval,
         retain,
-        path_prefix: path_prefix.map_or_else(|| destination.path_prefix.clone(), str::to_owned),
+        path_prefix,
         file_prefix,
         local_max_space,
         location: String::new(),
@@ -589,7 +599,7 @@ fn validate_schedule(
     Ok((schedule, destination))
 }
 
-/// A number, also as text as the command line sends it.
+/// Parses a JSON number, or a number in a string as the CLI sends it.
 pub(super) fn parse_number(value: &Value, default: u64) -> Option<u64> {
     match value {
         Value::Null => Some(default),

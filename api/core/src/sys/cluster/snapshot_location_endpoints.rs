@@ -2,8 +2,7 @@
 
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Data, Endpoint, Failure, Feature, KeyList, NamePath, Placement, delete as removal,
-    list as listing, read as reading,
+    Data, Endpoint, Failure, Feature, KeyList, NamePath, Placement, delete, list, read,
 };
 
 use super::{
@@ -16,11 +15,11 @@ use crate::sys::{Sys, SysContext};
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::{Delete, List, Read};
     vec![
-        listing("storage/raft/snapshot-auto/location",        list_locations,   "Lists the bucket locations of current and former snapshot schedules").sudo()
+        list  ("storage/raft/snapshot-auto/location",        list_locations,  "Lists the bucket locations of current and former snapshot schedules").sudo()
             .vault_equivalents("storage/raft/snapshot-auto/", &[(List, "storage/raft/snapshot-auto/config")]),
-        reading("storage/raft/snapshot-auto/location/{name}", read_location,   "Reads a bucket location of scheduled snapshots").sudo()
+        read  ("storage/raft/snapshot-auto/location/{name}", read_location,   "Reads a bucket location of scheduled snapshots").sudo()
             .vault_equivalents("storage/raft/snapshot-auto/", &[(Read, "storage/raft/snapshot-auto/config/+")]),
-        removal("storage/raft/snapshot-auto/location/{name}", delete_location, "Forgets a former schedule's bucket location and its credentials").runs_on(Placement::Leader).sudo()
+        delete("storage/raft/snapshot-auto/location/{name}", delete_location, "Forgets a former schedule's bucket location and its credentials").runs_on(Placement::Leader).sudo()
             .vault_equivalents("storage/raft/snapshot-auto/", &[(Delete, "storage/raft/snapshot-auto/config/+")]),
     ]
 }

@@ -44,7 +44,7 @@ pub async fn is_used(core: &Core, id: &str) -> Result<bool, StorageError> {
     LOCATION_STORE.is_used(core, id).await
 }
 
-/// To be called before each upload. Only the leader can.
+/// Marks the location as used. Call it before each upload. Succeeds only on the leader.
 ///
 /// # Errors
 /// See [`StorageError`].

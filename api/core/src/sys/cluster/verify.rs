@@ -1,4 +1,4 @@
-//! `sys/storage/raft/verify`: has every node check its storage now.
+//! `sys/storage/raft/verify`: verifies the storage of every node on demand.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ const RESPONSE_MARGIN: Duration = Duration::from_secs(2);
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        // On any node: it is needed most when the leader is damaged or missing.
+        // Runs on any node, because it is needed most when the leader is damaged or missing.
         write("storage/raft/verify", verify_storage, "Verifies the checksums of all data on every node, and compares the digests of their states").read_only().with_side_effects().sudo(),
     ]
 }

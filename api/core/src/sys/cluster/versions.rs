@@ -1,4 +1,4 @@
-//! `sys/version-history`: which versions have led the cluster, and since when.
+//! `sys/version-history`: the versions that have run as the leader, and when each first did.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -25,7 +25,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     )]
 }
 
-/// A version that has led, under its name.
+/// Records that a version has run as the leader. It is stored under the version string.
 #[derive(Serialize, Deserialize)]
 struct LeaderVersionRecord {
     since_ms: u64,
@@ -36,7 +36,7 @@ impl StoredRecord for LeaderVersionRecord {
     const FOLDER: &str = "version";
 }
 
-/// Writes down that this version leads, if it never has before. Only the leader can.
+/// Records this version if it has never run as the leader before. Succeeds only on the leader.
 pub(crate) async fn record_leader_version(
     core: &Core,
     now_ms: u64,
@@ -46,11 +46,13 @@ pub(crate) async fn record_leader_version(
     let Some(mount) = mounts.mounts.get("sys/") else {
         return Ok(());
     };
+
     let rows = MountRows::new(core.storage(), mount);
     let store = Transaction::new(&rows);
     if store.get::<LeaderVersionRecord>(VERSION).await?.is_some() {
         return Ok(());
     }
+
     let previous = load_versions(&store).await?.pop().map(|(name, _)| name);
     let record = LeaderVersionRecord {
         since_ms: now_ms,
@@ -63,7 +65,7 @@ pub(crate) async fn record_leader_version(
     Ok(())
 }
 
-/// Oldest first.
+/// Loads all recorded versions, oldest first.
 async fn load_versions(
     store: &Transaction<'_>,
 ) -> Result<Vec<(String, LeaderVersionRecord)>, Failure> {

@@ -1,4 +1,4 @@
-//! `sys/host-info`: the machine that the node runs on, as the kernel describes it. Names are Vault's.
+//! `sys/host-info`: information about the node's host, read from `/proc`. The field names are Vault's.
 
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -79,9 +79,9 @@ struct HostMemoryInfo {
 }
 
 async fn read_host_info(cx: SysContext<'_>, (): ()) -> Result<Data<HostInfoResponse>, Failure> {
-    let uptime = read_proc_file("uptime").await?;
-    let uptime = uptime.split('.').next().and_then(|text| text.parse().ok());
-    let uptime: u64 = uptime.unwrap_or_default();
+    let uptime_text = read_proc_file("uptime").await?;
+    let whole_seconds = uptime_text.split('.').next().unwrap_or_default();
+    let uptime: u64 = whole_seconds.parse().unwrap_or_default();
     Ok(Data(HostInfoResponse {
         cpu: parse_cpuinfo(&read_proc_file("cpuinfo").await?),
         memory: parse_meminfo(&read_proc_file("meminfo").await?),
@@ -108,7 +108,7 @@ async fn read_proc_file(file: &str) -> Result<String, Failure> {
     text.map_err(|error| Failure::Unavailable(format!("failed to read /proc/{file}: {error}")))
 }
 
-/// `name : value`, a line each.
+/// The value of `name` in a text of `name : value` lines, or an empty string.
 fn proc_field<'t>(text: &'t str, name: &str) -> &'t str {
     let mut lines = text.lines().filter_map(|line| line.split_once(':'));
     let entry = lines.find(|(entry, _)| entry.trim() == name);

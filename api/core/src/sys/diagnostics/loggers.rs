@@ -9,7 +9,7 @@ use tracing::Level;
 
 use crate::sys::{Sys, SysContext};
 
-/// They change nothing that is stored, and are about the node that is asked: so they count as reads.
+/// These endpoints count as reads, because they change nothing that is stored and apply to the node that receives the request.
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
@@ -22,7 +22,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     ]
 }
 
-/// By part.
+/// The log level by logger name.
 type LogLevelsResponse = BTreeMap<String, String>;
 
 async fn read_all_levels(cx: SysContext<'_>, (): ()) -> Result<Data<LogLevelsResponse>, Failure> {

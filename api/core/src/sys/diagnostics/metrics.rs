@@ -1,4 +1,4 @@
-//! `sys/metrics`: every node about itself, for Prometheus or as JSON.
+//! `sys/metrics`: the metrics of the node that receives the request, in Prometheus or JSON format.
 
 use http::HeaderValue;
 use schemars::JsonSchema;
@@ -10,13 +10,13 @@ use crate::{
     sys::{Sys, SysContext, node::NodeDiagnostics},
 };
 
-/// The full path.
+/// The full path of the endpoint.
 pub(crate) const PATH: &str = "sys/metrics";
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        // A use of the token is committed from this node: the leader would respond with its own metrics.
+        // A token use is committed from this node instead of forwarding the request, because the leader would respond with its own metrics.
         read("metrics", read_metrics, "Returns this node's metrics in JSON or Prometheus format").with_side_effects(),
     ]
 }
@@ -24,7 +24,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 #[derive(JsonSchema)]
 #[expect(
     dead_code,
-    reason = "for the documentation: `response` reads the query"
+    reason = "only describes the schema: `metrics_response` reads the query"
 )]
 struct MetricsRequest {
     /// The output format: `prometheus`, or empty for JSON.
@@ -53,6 +53,7 @@ pub(crate) fn metrics_response(
         .get("format")
         .map(|values| values.get(0).unwrap_or(values));
     let requested = requested.and_then(Value::as_str).unwrap_or_default();
+
     let (status, content_type, body) = match negotiate_format(requested, accept) {
         None => (
             400,
@@ -67,6 +68,7 @@ pub(crate) fn metrics_response(
             (Some(body), MetricsFormat::Json) => (200, "application/json", body),
         },
     };
+
     Response {
         data: Some(body.into_bytes().into()),
         envelope: Envelope::Raw(content_type),
@@ -75,7 +77,7 @@ pub(crate) fn metrics_response(
     }
 }
 
-/// As Vault decides it; `None`: an unknown one.
+/// Chooses the format as Vault does. Returns `None` for an unknown format.
 fn negotiate_format(requested: &str, accept: Option<&HeaderValue>) -> Option<MetricsFormat> {
     let accept = accept
         .and_then(|value| value.to_str().ok())

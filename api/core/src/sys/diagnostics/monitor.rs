@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A stream ends when the node seals or stops, or when its token may no longer read this path.
-//! - A stream holds no [`Core`](crate::core::Core), so a client that stops reading does not keep keys in a sealed node's memory.
+//! - A stream holds no [`Core`](crate::state::core::Core), so a client that stops reading does not keep keys in a sealed node's memory.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -25,7 +25,7 @@ use crate::{
     sys::{LocalNode, Sys, SysContext},
 };
 
-/// The full path.
+/// The full path of the endpoint.
 pub(crate) const PATH: &str = "sys/monitor";
 /// How often a stream's token is checked again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,7 +33,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        // A use of the token is committed from this node: the leader would respond with its own log.
+        // A token use is committed from this node instead of forwarding the request, because the leader would respond with its own log.
         read("monitor", stream_log, "Streams the log of this node").with_side_effects(),
     ]
 }
@@ -63,6 +63,7 @@ async fn stream_log(cx: SysContext<'_>, params: MonitorRequest) -> Result<(), Fa
         "json" => MonitorFormat::Json,
         _ => return Err(Failure::bad_request("unknown log format")),
     };
+
     let sys = cx.engine;
     let mut token_check_interval = interval(CHECK_INTERVAL);
     token_check_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -73,6 +74,7 @@ async fn stream_log(cx: SysContext<'_>, params: MonitorRequest) -> Result<(), Fa
         lines: sys.node.diagnostics().monitor(level, format)?,
         token_check_interval,
     };
+
     let lines = unfold(session, |mut session| async move {
         let line = session.next_line().await?;
         Some((Ok::<_, Infallible>(line), session))
@@ -89,7 +91,7 @@ struct MonitorSession {
 }
 
 impl MonitorSession {
-    /// `None` ends the stream.
+    /// Waits for the next log line, and checks the token periodically. `None` ends the stream.
     async fn next_line(&mut self) -> Option<Bytes> {
         loop {
             tokio::select! {
@@ -97,6 +99,7 @@ impl MonitorSession {
                 _ = self.token_check_interval.tick() => {}
                 line = self.lines.recv() => return line,
             }
+
             let core = self.node.core()?;
             if core.storage().barrier().dr_role().is_secondary() {
                 let dr = self.node.dr();
@@ -107,6 +110,7 @@ impl MonitorSession {
                     return None;
                 }
             }
+
             let caller = core
                 .authenticate_token(&self.token, self.node.now_ms())
                 .await

@@ -1,5 +1,4 @@
-//! What `vault debug` and `vault operator usage` read about features that Strongroom does not have: client counting and Go's
-//! profiler. The first responds as Vault Community does, where it is disabled.
+//! Stubs for the endpoints that `vault debug` and `vault operator usage` read, for features that Strongroom does not have: client counting and Go's profiler. Client counting responds as in Vault Community, where it is disabled.
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
@@ -26,7 +25,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 /// `vault debug` records this error in its index and continues. It would retry a 5xx.
 async fn reject_pprof(_: SysContext<'_>, _: UntypedParams) -> Result<(), Failure> {
     Err(Failure::bad_request(
-        "pprof profiles are not available: Strongroom is not written in Go; see sys/metrics and sys/in-flight-req",
+        "pprof profiles are not available: Strongroom is not written in Go; \
+         see sys/metrics and sys/in-flight-req",
     ))
 }
 
@@ -78,11 +78,12 @@ async fn read_activity(cx: SysContext<'_>, params: ActivityRequest) -> Result<Re
         ..ActivityResponse::default()
     };
     Ok(Response::from_data(&report)?.with_warning(format!(
-        "{NOT_COUNTED_REASON}, so this report is empty; sys/internal/counters/entities and sys/internal/counters/tokens have current totals"
+        "{NOT_COUNTED_REASON}, so this report is empty; sys/internal/counters/entities and \
+         sys/internal/counters/tokens have current totals"
     )))
 }
 
-/// In UTC; `None` if `text` is empty.
+/// Converts an RFC 3339 time or Unix seconds to RFC 3339 in UTC. Returns `None` if `text` is empty.
 fn parse_time(field: &str, text: &str) -> Result<Option<String>, Failure> {
     if text.is_empty() {
         return Ok(None);

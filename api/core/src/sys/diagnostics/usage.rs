@@ -13,7 +13,7 @@ use crate::{
     sys::{Sys, SysContext},
 };
 
-/// Of one namespace.
+/// The counters that every namespace has.
 #[rustfmt::skip]
 pub(in crate::sys) fn counter_endpoints() -> Vec<Endpoint<Sys>> {
     vec![
@@ -105,7 +105,7 @@ struct InFlightRequestInfo {
     request_method: String,
 }
 
-/// By id; a request whose body has not come yet has none, and its place among the others instead.
+/// Lists the requests by ID. A request whose body has not arrived has no ID yet, and is listed by its number instead.
 async fn list_in_flight(
     cx: SysContext<'_>,
     (): (),

@@ -1,4 +1,4 @@
-//! What there is to use: `sys/plugins/catalog` lists engines and auth methods, `sys/internal/specs/openapi` all endpoints.
+//! `sys/plugins/catalog` lists the built-in engines and auth methods, and `sys/internal/specs/openapi` describes their endpoints.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::{
     sys::{MountEndpoints, Sys, SysContext},
 };
 
-/// Mounts whose endpoints one document has: each takes some ten kilobytes.
+/// The maximum number of mounts in one OpenAPI document. Each adds about ten kilobytes.
 const MAX_OPENAPI_MOUNTS: usize = 200;
 
 #[rustfmt::skip]
@@ -33,11 +33,11 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     ]
 }
 
-/// By type, in Vault's order.
+/// The plugin names by plugin type, in Vault's order.
 fn plugins_by_type() -> [(&'static str, Vec<&'static str>); 3] {
     let auth: BTreeSet<_> = catalog().auth_methods().into_iter().collect();
     let kinds = catalog().engines();
-    // Both versions of `kv` are one engine. `cubbyhole` is always there, and cannot be enabled.
+    // Both versions of `kv` are one engine. `cubbyhole` always exists, and cannot be enabled.
     let engines = kinds.iter().map(|(_, table)| table.name);
     let engines: BTreeSet<_> = engines.filter(|name| *name != "cubbyhole").collect();
     [
@@ -203,6 +203,7 @@ async fn read_openapi(
         .in_namespace(&cx.engine.namespace)
         .iter()
         .filter(|mount| is_visible(mount));
+
     let rows = mounts.take(MAX_OPENAPI_MOUNTS).filter_map(|mount| {
         let path = if params.generic_mount_paths {
             generic_mount_path(mount)
@@ -218,6 +219,7 @@ async fn read_openapi(
         let rows = MountEndpoints::for_mount(mount)?.rows();
         Some(rows.map(move |row| (path.clone(), tag, row)))
     });
+
     let Value::Object(document) = reference::openapi(rows.flatten()) else {
         return Err(Failure::Internal(
             "the OpenAPI document is not a JSON object".to_owned(),
@@ -226,7 +228,7 @@ async fn read_openapi(
     Ok(PlainJson(document))
 }
 
-/// Vault's: `kv/` is `{kv_mount_path}/`, and what is at the same place everywhere stays.
+/// The mount path with Vault's placeholder: `kv/` becomes `{kv_mount_path}/`. Mounts with a fixed path are unchanged.
 fn generic_mount_path(mount: &Mount) -> String {
     if matches!(
         mount.kind.as_str(),

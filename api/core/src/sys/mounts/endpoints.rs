@@ -1,7 +1,6 @@
-//! `sys/mounts` and `sys/auth`: enable, list, tune and disable engines and auth methods; `sys/internal/ui/mounts`, which clients ask
-//! before they start.
+//! `sys/mounts` and `sys/auth`: enable, list, tune and disable engines and auth methods. Also `sys/internal/ui/mounts`, which clients query as a preflight check.
 //!
-//! Both are in one table, auth methods under `auth/`.
+//! Engines and auth methods share one mount table, with auth methods under `auth/`.
 
 use std::{
     collections::BTreeMap,
@@ -37,9 +36,9 @@ use crate::{
     sys::{Sys, SysContext, bulk, level, seal::wrap_config::check_mode},
 };
 
-/// Stored keys removed per command when a mount's data goes.
+/// The number of stored keys that one command deletes when a mount's data is removed.
 const REMOVE_BATCH_SIZE: usize = 500;
-/// Vault too reads the version only from `config`.
+/// Vault also reads the plugin version only from `config`.
 const UNSUPPORTED_ENABLE_FIELDS: &[UnsupportedField] = &[UnsupportedField::ignored(
     "plugin_version",
     "every secrets engine and auth method is built in",
@@ -76,7 +75,7 @@ pub(super) struct MountPath {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[expect(
     dead_code,
-    reason = "for the documentation: `mount_fields` takes them as they are sent"
+    reason = "only describes the schema: `mount_fields` reads the raw fields"
 )]
 #[schemars(extend("required" = ["path", "type"]))]
 pub(super) struct EnableMountRequest {
@@ -169,7 +168,7 @@ impl From<&Mount> for MountResponse {
     }
 }
 
-/// By path; those of auth methods without `auth/`.
+/// Mounts by path. The paths of auth methods omit `auth/`.
 type MountsByPath = BTreeMap<String, MountResponse>;
 
 fn display_path(mount: &Mount) -> &str {
@@ -177,18 +176,23 @@ fn display_path(mount: &Mount) -> &str {
     path.strip_prefix(AUTH_PREFIX).unwrap_or(path)
 }
 
+#[derive(Clone, Copy)]
+enum MountClass {
+    SecretsEngine,
+    AuthMethod,
+}
+
 fn describe_mounts(
     cx: SysContext<'_>,
     table: &MountTable,
-    is_auth: bool,
+    class: MountClass,
     is_visible: impl Fn(&Mount) -> bool,
 ) -> MountsByPath {
-    let mounts = table
+    let is_auth = matches!(class, MountClass::AuthMethod);
+    table
         .in_namespace(&cx.engine.namespace)
         .iter()
-        .filter(|mount| !mount.tainted && mount.is_auth() == is_auth);
-    let mounts = mounts.filter(|mount| is_visible(mount));
-    mounts
+        .filter(|mount| !mount.tainted && mount.is_auth() == is_auth && is_visible(mount))
         .map(|mount| (display_path(mount).to_owned(), (&**mount).into()))
         .collect()
 }
@@ -200,7 +204,7 @@ async fn list_secrets_engines(
     Ok(TopLevelData(describe_mounts(
         cx,
         &*cx.engine.mounts().await?,
-        false,
+        MountClass::SecretsEngine,
         |_| true,
     )))
 }
@@ -212,7 +216,7 @@ async fn list_auth_methods(
     Ok(TopLevelData(describe_mounts(
         cx,
         &*cx.engine.mounts().await?,
-        true,
+        MountClass::AuthMethod,
         |_| true,
     )))
 }
@@ -244,12 +248,13 @@ async fn list_ui_mounts(cx: SysContext<'_>, (): ()) -> Result<Response, Failure>
             is_listed_unauthenticated(mount) || caller.effective_policies.can_see_mount(&mount.path)
         };
         return Response::from_data(&UiMountsResponse {
-            auth: describe_mounts(cx, &table, true, is_visible),
-            secret: describe_mounts(cx, &table, false, is_visible),
+            auth: describe_mounts(cx, &table, MountClass::AuthMethod, is_visible),
+            secret: describe_mounts(cx, &table, MountClass::SecretsEngine, is_visible),
         });
     }
-    let visible = |auth: bool| {
-        let mounts = describe_mounts(cx, &table, auth, is_listed_unauthenticated).into_iter();
+
+    let visible = |class: MountClass| {
+        let mounts = describe_mounts(cx, &table, class, is_listed_unauthenticated).into_iter();
         let listing = mounts.map(|(path, mount)| {
             let listing = UnauthenticatedMountInfo {
                 description: mount.description,
@@ -261,8 +266,8 @@ async fn list_ui_mounts(cx: SysContext<'_>, (): ()) -> Result<Response, Failure>
         listing.collect()
     };
     Response::from_data(&UiMountsResponse {
-        auth: visible(true),
-        secret: visible(false),
+        auth: visible(MountClass::AuthMethod),
+        secret: visible(MountClass::SecretsEngine),
     })
 }
 
@@ -274,7 +279,7 @@ struct UiMountResponse {
     path: String,
 }
 
-/// The mount that a path lies in, as the CLI asks before every `kv` command.
+/// Returns the mount that contains a path. The CLI requests this before every `kv` command.
 async fn read_ui_mount(
     cx: SysContext<'_>,
     MountPath { path }: MountPath,
@@ -282,20 +287,25 @@ async fn read_ui_mount(
     if path.is_empty() {
         return Err(Failure::unsupported_path());
     }
-    let (table, caller) = (cx.engine.mounts().await?, cx.engine.caller()?);
+
+    let table = cx.engine.mounts().await?;
+    let caller = cx.engine.caller()?;
     let namespace = &cx.engine.namespace;
     let full_path = namespace.full_path(&path);
-    let route = table.route(&full_path).filter(|(mount, _)| !mount.tainted);
-    let route = route.filter(|(mount, _)| caller.effective_policies.can_see_mount(&mount.path));
+    let route = table.route(&full_path).filter(|(mount, _)| {
+        !mount.tainted && caller.effective_policies.can_see_mount(&mount.path)
+    });
     let Some((mount, _)) = route else {
         let path = path.trim_end_matches('/');
         return Err(Failure::DeniedBecause(format!(
-            "preflight capability check returned 403: there is no mount at \"{path}/\", or the token's policies grant no access to it"
+            "preflight capability check returned 403: there is no mount at \"{path}/\", \
+             or the token's policies grant no access to it"
         )));
     };
+
     Ok(Data(UiMountResponse {
         mount: (&**mount).into(),
-        // It may be a mount of a namespace below.
+        // The mount may belong to a descendant namespace.
         path: [
             namespace.local_path(mount.namespace.path()),
             display_path(mount),
@@ -352,21 +362,24 @@ async fn enable_auth_method(
     .await
 }
 
-/// Adds a mount. Its identifiers come from the request's id, so that a repetition finds its own mount and succeeds.
+/// Adds a mount. Its identifiers are derived from the request ID, so that a retry finds its own mount and succeeds.
 async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure> {
     let mut mount = mount.into_namespace(&cx.engine.namespace);
-    let (sys, core) = (cx.engine, cx.engine.core()?);
+    let sys = cx.engine;
+    let core = sys.core()?;
     let digest = core
         .storage()
         .barrier()
         .hmac("mount", &sys.request_id.bytes());
     mount.assign_identifiers(&digest);
+
     let dropped = drop_unstorable(cx, &mut mount);
     let default_mode = SealWrapConfig::load(core.storage()).await?.default_mode;
     mount.inherit_mode(default_mode);
     if let Some(mode) = mount.seal_wrap_mode {
         check_mode(core.storage(), mode)?;
     }
+
     mount.system = core.mounts().limits();
     let system_max_ttl = mount.system.longest;
     if mount.config.max_lease_ttl == 0 && mount.config.default_lease_ttl > system_max_ttl {
@@ -374,6 +387,8 @@ async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure
             "the default lease TTL exceeds the server's maximum of {system_max_ttl}"
         )));
     }
+
+    // A seal wrap mode that is weaker than the cluster's default requires `sudo`.
     let mut with_default_mode = mount.clone();
     with_default_mode.seal_wrap_mode = None;
     with_default_mode.inherit_mode(default_mode);
@@ -384,6 +399,7 @@ async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure
     {
         return Err(Failure::bad_request(WEAKER_MODE_MESSAGE));
     }
+
     let decide = |table: &MountTable| {
         check_path_in_namespace(sys, table, mount.local_path())?;
         match table.conflict(&mount.path) {
@@ -403,6 +419,7 @@ async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure
             ))),
         }
     };
+
     core.mounts()
         .change(core.storage(), &sys.request_id, sys.deadline, decide)
         .await?;
@@ -430,18 +447,19 @@ fn drop_unstorable(cx: SysContext<'_>, mount: &mut Mount) -> Vec<&'static str> {
     mount_fields::remove_level_2_settings(&mut mount.config)
 }
 
-/// Warns who has asked for seal wrap, and gets none.
+/// Returns a response with a warning if seal wrap was requested but the cluster has no HSM seal.
 pub(crate) fn warn_if_seal_wrap_inactive(sys: &Sys, is_requested: bool) -> Response {
     let seal = sys.node.seal_status().seal_type;
     if is_requested && seal != "pkcs11" {
         return Response::default().with_warning(format!(
-            "seal wrap is not active: this cluster has no HSM seal (seal type {seal}); it takes effect after a migration to one"
+            "seal wrap is not active: this cluster has no HSM seal (seal type {seal}); \
+             it takes effect after a migration to one"
         ));
     }
     Response::default()
 }
 
-/// Refuses a local path for a mount if it is not the request's namespace that has the say there.
+/// Rejects a mount path if the request's namespace no longer exists, or if the path belongs to another namespace.
 pub(super) fn check_path_in_namespace(
     sys: &Sys,
     table: &MountTable,
@@ -481,14 +499,15 @@ async fn disable_auth_method(
     remove_mount(cx, &mount_fields::validate_auth_path(&path)?).await
 }
 
-/// Takes the mount out of routing, ends what it has given out, removes its data in batches, then the mount itself. After an error in between,
-/// the mount stays out of routing and a retry does the rest.
+/// Taints the mount so that it is no longer routed, revokes its leases and tokens, deletes its data in batches, and then removes it from the table. After an error in between, the mount stays tainted and a retry does the rest.
 ///
-/// From the second step on it is about the mount that was found out of routing, not about the path: another copy of the request may
-/// have finished, and somebody may have made a new mount there.
+/// After the first step, the work applies to the tainted mount that was found, not to the path: a duplicate of the request may have finished, and a new mount may have been created there.
 async fn remove_mount(cx: SysContext<'_>, path: &str) -> Result<(), Failure> {
-    let (sys, core) = (cx.engine, cx.engine.core()?);
-    let (storage, mounts) = (core.storage(), core.mounts());
+    let sys = cx.engine;
+    let core = sys.core()?;
+    let storage = core.storage();
+    let mounts = core.mounts();
+
     let taint = |table: &MountTable| {
         check_path_in_namespace(sys, table, path)?;
         let active = table
@@ -504,6 +523,7 @@ async fn remove_mount(cx: SysContext<'_>, path: &str) -> Result<(), Failure> {
     mounts
         .change(storage, &sys.request_id, sys.deadline, taint)
         .await?;
+
     let table = mounts.current(storage).await?;
     let Some(mount) = table
         .in_namespace(&cx.engine.namespace)
@@ -512,12 +532,12 @@ async fn remove_mount(cx: SysContext<'_>, path: &str) -> Result<(), Failure> {
     else {
         return Ok(());
     };
+
     let target = format!("mount {}", mount.uuid);
-    let (owned_core, mount) = (Arc::clone(core), Mount::clone(mount));
-    let (id, clock) = (
-        sys.request_id.clone(),
-        RevocationClock::new(sys.node.now_ms(), None),
-    );
+    let owned_core = Arc::clone(core);
+    let mount = Mount::clone(mount);
+    let id = sys.request_id.clone();
+    let clock = RevocationClock::new(sys.node.now_ms(), None);
     let work = async move { remove_tainted(&owned_core, &mount, &id, clock).await };
     bulk::run_to_completion(core, target, work).await
 }
@@ -535,13 +555,15 @@ async fn remove_tainted(
     if current.is_none_or(|current| current.uuid != mount.uuid) {
         return Ok(());
     }
+
     // Nothing was issued at a path that no request reaches, and storage may refuse it.
     if validate_path(&mount.path).is_ok() {
         revoke_prefix(storage, &mount.path, request_id, clock).await?;
     }
-    // Only the engine can revoke them, by what it has stored.
+    // Only the engine can revoke these, and it needs its stored data to do so.
     leases::revoke_mount_leases(core, mount, clock).await?;
     remove_folder(storage, &mount.folder(), request_id, clock).await?;
+
     let remove_entry = |table: &MountTable| {
         let current = table.in_namespace(&mount.namespace).get(mount.local_path());
         let same = current.filter(|current| current.uuid == mount.uuid);
@@ -552,13 +574,14 @@ async fn remove_tainted(
     mounts
         .change(storage, &id, clock.deadline(), remove_entry)
         .await?;
-    // What was routed before the mount went out of routing, and written after its data was removed.
+
+    // Remove what requests that were routed before the taint have written since the first pass.
     remove_folder(storage, &mount.folder(), request_id, clock).await?;
     tracing::info!(kind = %mount.kind, "disabled a mount");
     Ok(())
 }
 
-/// Removes all that is stored under `folder`, in steps.
+/// Deletes everything that is stored under `folder`, in batches.
 pub(crate) async fn remove_folder(
     storage: &Storage,
     folder: &str,
@@ -577,7 +600,7 @@ pub(crate) async fn remove_folder(
         for key in keys {
             batch.delete_stored(key.to_vec());
         }
-        // A repetition finds other keys, and nobody will miss what it removes twice.
+        // Each batch gets a unique ID: a retry finds other keys, and deleting a key twice is harmless.
         storage
             .commit_maintenance(batch, &request_id.derive_unique(), clock.deadline())
             .await?;
@@ -595,14 +618,17 @@ async fn read_tuning(
             with_slash(&path)
         ))
     })?;
+
     let mut data = crate::message::response::to_json_object(&mount.config)?;
     if let Some(Value::Object(lockout)) = data.remove("user_lockout_config") {
         data.extend(lockout);
     }
-    // Vault shows it with the mount only.
+    // Vault returns this field only with the mount, not with its tuning.
     data.remove("delegated_auth_accessors");
+
     let or_system = |own, system| if own == 0 { system } else { own };
-    let (own, system) = (&mount.config, mount.system);
+    let own = &mount.config;
+    let system = mount.system;
     for (name, seconds) in [
         (
             "default_lease_ttl",
@@ -615,6 +641,7 @@ async fn read_tuning(
     ] {
         data.insert(name.to_owned(), seconds.into());
     }
+
     if let Some(mode) = mount.reported_seal_wrap_mode() {
         data.insert("seal_wrap_mode".to_owned(), serde_json::json!(mode));
     }
@@ -648,32 +675,37 @@ async fn tune_auth_method(
 }
 
 async fn apply_tuning(cx: SysContext<'_>, path: &str) -> Result<Response, Failure> {
-    let (sys, core, fields) = (cx.engine, cx.engine.core()?, cx.request.fields);
+    let sys = cx.engine;
+    let core = sys.core()?;
+    let fields = cx.request.fields;
     let dropped = OnceLock::new();
     let default_mode = SealWrapConfig::load(core.storage()).await?.default_mode;
+
     let decide = |table: &MountTable| {
         let Some(mount) = find_tunable_mount(cx, table, path) else {
             return Err(MountError::Refused(format!(
                 "tune of path \"{path}\" failed: no mount entry found"
             )));
         };
+
         let mut tuned = Mount::clone(mount);
         mount_fields::apply_tuning(&mut tuned, fields)
             .map_err(|error| MountError::Refused(error.to_string()))?;
-        if let Some(mode) = tuned
-            .seal_wrap_mode
-            .filter(|requested_mode| Some(*requested_mode) != mount.seal_wrap_mode)
+        if let Some(mode) = tuned.seal_wrap_mode
+            && Some(mode) != mount.seal_wrap_mode
         {
             check_mode(core.storage(), mode)
                 .map_err(|reason| MountError::Refused(reason.to_string()))?;
         }
-        // What the mount is about to be anyway, by the cluster's default.
+
+        // The baseline is the mode that the mount would get from the cluster's default anyway.
         let mut untuned = Mount::clone(mount);
         untuned.inherit_mode(default_mode);
         tuned.inherit_mode(default_mode);
         tuned.record_seal_wrap_changes_since(mount);
         let names = drop_unstorable(cx, &mut tuned);
         dropped.get_or_init(|| names);
+
         let is_sudo = has_sudo(cx);
         if mount.seal_wrap && !tuned.seal_wrap && !is_sudo {
             let reason = "disabling seal_wrap requires the sudo capability on this path";
@@ -686,6 +718,7 @@ async fn apply_tuning(cx: SysContext<'_>, path: &str) -> Result<Response, Failur
         {
             return Err(MountError::Refused(WEAKER_MODE_MESSAGE.to_owned()));
         }
+
         let change = if tuned.is_versioned() && !mount.is_versioned() {
             MountChange::Upgrade {
                 now_ms: cx.request.now_ms,
@@ -695,9 +728,11 @@ async fn apply_tuning(cx: SysContext<'_>, path: &str) -> Result<Response, Failur
         };
         Ok((tuned != **mount).then_some((tuned, change)))
     };
+
     core.mounts()
         .change(core.storage(), &sys.request_id, sys.deadline, decide)
         .await?;
+
     let response = warn_if_seal_wrap_inactive(
         sys,
         mount_fields::bool_field(fields, "seal_wrap")? == Some(true),
@@ -712,8 +747,7 @@ fn with_slash(path: &str) -> String {
     format!("{}/", path.trim_end_matches('/'))
 }
 
-/// As [`find_mount`]. The Terraform provider names a `gcp` auth method by the path of its configuration. Vault accepts any path below any mount,
-/// which would pass a policy that denies tuning it.
+/// Like [`find_mount`], but also accepts the path of a `gcp` auth method's configuration, which the Terraform provider uses. Vault accepts any path below any mount, which would bypass a policy that denies tuning that mount.
 fn find_tunable_mount<'t>(
     cx: SysContext<'t>,
     table: &'t MountTable,

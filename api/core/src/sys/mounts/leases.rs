@@ -1,9 +1,8 @@
-//! Leases: what was given out for a time. Each has an id, `<path that gave it out>/<name>`, which of a token is `h<its id>`.
+//! `sys/leases`: looks up, renews and revokes leases. A lease ID is `<issuing path>/<name>`. For a token, the name is `h<token ID>`.
 //!
 //! Invariants
-//! - What a revocation by prefix finds is dead one batch after the other, all of it when it has been answered. It continues if the request
-//!   ends before that; after an error, a retry does the rest.
-//! - Who is answered that something was revoked need not look after it, unless he did not want to wait: else he hears what went wrong.
+//! - A revocation by prefix revokes its matches batch by batch, and all of them before it responds. It continues if the request ends earlier. After an error, a retry does the rest.
+//! - A successful response means that the revocation is complete, unless the client chose not to wait. Otherwise the client gets the error.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -29,7 +28,7 @@ use crate::{
     sys::{Sys, SysContext, bulk},
 };
 
-/// Leases that are shown at most unless somebody wants all; Vault's number.
+/// The maximum number of listed leases if the request sets no `limit`, as in Vault.
 const DEFAULT_LIST_LIMIT: usize = 10_000;
 
 #[rustfmt::skip]
@@ -84,7 +83,7 @@ impl LeaseRequest {
     }
 }
 
-/// A client's lease ID as it is stored: with its namespace's path in front, and without that namespace's ID at the end.
+/// Converts a client's lease ID to its stored form: prefixed with its namespace's path, and without that namespace's ID at the end.
 async fn to_stored_id(sys: &Sys, id: &str) -> Result<String, Failure> {
     let id = id.trim_end_matches('/');
     let Some((local_path, namespace_id)) = id.rsplit_once('.') else {
@@ -96,7 +95,7 @@ async fn to_stored_id(sys: &Sys, id: &str) -> Result<String, Failure> {
     let mounts = sys.mounts().await?;
     let named_namespace = mounts.namespace_with_id(namespace_id);
     match named_namespace.filter(|other| sys.namespace.contains(other)) {
-        // Not finding it here would pass for a successful revocation.
+        // A lease that is not found here would look like a successful revocation.
         Some(child) => Err(Failure::BadRequest(format!(
             "the lease belongs to the namespace {:?}: send the request there",
             sys.namespace.local_path(child.path())
@@ -105,7 +104,7 @@ async fn to_stored_id(sys: &Sys, id: &str) -> Result<String, Failure> {
     }
 }
 
-/// The full path of a lease or a folder of leases, if it is of the request's namespace.
+/// The full path of a lease or a folder of leases. Fails if the path belongs to another namespace than the request's.
 async fn full_lease_path(sys: &Sys, local_path: &str) -> Result<String, Failure> {
     let claimed = sys
         .mounts()
@@ -138,7 +137,7 @@ struct LeasePrefixRequest {
     sync: Option<bool>,
 }
 
-/// The token that the lease is of, if it is valid.
+/// The ID and entry of the token that `lease` belongs to, if that token is valid.
 async fn token_for_lease(
     core: &Core,
     lease: &str,
@@ -176,7 +175,7 @@ struct LeaseLookupResponse {
     ttl: u64,
 }
 
-/// The engine's lease with this id, if somebody has it.
+/// The secret's lease with this ID, if it was issued to a client and has not expired.
 async fn find_active_lease(
     core: &Core,
     id: &str,
@@ -192,11 +191,11 @@ async fn lookup_lease(
     cx: SysContext<'_>,
     params: LeaseRequest,
 ) -> Result<Data<LeaseLookupResponse>, Failure> {
-    let (id, now_ms) = (
-        &*params.stored_lease_id(cx.engine).await?,
-        cx.request.now_ms,
-    );
-    let (core, namespace) = (cx.engine.core()?, &cx.engine.namespace);
+    let id = &*params.stored_lease_id(cx.engine).await?;
+    let now_ms = cx.request.now_ms;
+    let core = cx.engine.core()?;
+    let namespace = &cx.engine.namespace;
+
     if let Some(StoredLease { entry, .. }) = find_active_lease(core, id, now_ms).await? {
         return Ok(Data(LeaseLookupResponse {
             id: namespace.lease_id(id),
@@ -212,6 +211,7 @@ async fn lookup_lease(
             ttl: entry.expires_ms.saturating_sub(now_ms) / 1000,
         }));
     }
+
     let token_lease = token_for_lease(core, id, now_ms).await?;
     let (_, StoredToken { entry, .. }) =
         token_lease.ok_or_else(|| Failure::bad_request("invalid lease"))?;
@@ -231,13 +231,15 @@ async fn list_leases(
     LeasePrefixRequest { prefix, .. }: LeasePrefixRequest,
 ) -> Result<Data<KeyList>, Failure> {
     let storage = cx.engine.core()?.storage();
-    let (mounts, namespace) = (cx.engine.mounts().await?, &cx.engine.namespace);
+    let mounts = cx.engine.mounts().await?;
+    let namespace = &cx.engine.namespace;
     let prefix = prefix.trim_matches('/');
     let folder = format!(
         "{LEASES_FOLDER}/{}",
         full_lease_path(cx.engine, prefix).await?
     );
-    // The top has only mounts and namespaces, and is filtered before the endpoint table cuts the page.
+
+    // The top level has only mounts and namespaces. It is read in full, because it is filtered before the endpoint table applies pagination.
     let page = if prefix.is_empty() {
         strongroom_kit::Page::default()
     } else {
@@ -254,14 +256,12 @@ async fn list_leases(
 }
 
 async fn renew_lease(cx: SysContext<'_>, params: LeaseRequest) -> Result<Response, Failure> {
-    let (core, id) = (
-        cx.engine.core()?,
-        &*params.stored_lease_id(cx.engine).await?,
-    );
+    let core = cx.engine.core()?;
+    let id = &*params.stored_lease_id(cx.engine).await?;
     if let Some(stored) = find_active_lease(core, id, cx.request.now_ms).await? {
         return renew_secret_lease(cx, core, stored, params.increment.0).await;
     }
-    // Tokens are renewed as tokens.
+    // A token is renewed through `auth/token/renew`, not as a lease.
     match token_for_lease(core, id, cx.request.now_ms).await? {
         None => Err(Failure::bad_request("lease not found")),
         Some((_, stored)) if stored.entry.renewable => Err(Failure::bad_request(
@@ -278,34 +278,32 @@ async fn renew_secret_lease(
     increment: u64,
 ) -> Result<Response, Failure> {
     let now_ms = cx.request.now_ms;
-    let (id, mut entry) = (stored_lease.id, stored_lease.entry);
+    let id = stored_lease.id;
+    let mut entry = stored_lease.entry;
     if !entry.renewable {
         return Err(Failure::bad_request("lease is not renewable"));
     }
+
     let mounts = core.mounts().current(core.storage()).await?;
     let mount = mounts
         .in_namespace(&cx.engine.namespace)
-        .find_by_uuid(&entry.mount);
-    let mount = mount.filter(|mount| !mount.tainted);
-    let mount = mount.ok_or_else(|| Failure::bad_request("lease not found"))?;
+        .find_by_uuid(&entry.mount)
+        .filter(|mount| !mount.tainted)
+        .ok_or_else(|| Failure::bad_request("lease not found"))?;
+
     let renewal = RenewalParams {
         increment,
         age: now_ms.saturating_sub(entry.issued_ms) / 1000,
     };
     let internal = entry.internal.clone().into();
-    let errand = EngineCall::Renew(&internal, renewal);
-    let execution = engine_call::run(
-        core,
-        (&*mounts, &**mount),
-        errand,
-        now_ms,
-        cx.engine.deadline,
-    );
+    let call = EngineCall::Renew(&internal, renewal);
+    let execution = engine_call::run(core, (&*mounts, &**mount), call, now_ms, cx.engine.deadline);
     let (lease, mut batch) = execution.await?;
     let lease = match lease {
         Some(lease) => lease,
         None => entry.to_lease()?,
     };
+
     let lifetime = TtlCalculation {
         ttl: lease.ttl,
         max_ttl: lease.max_ttl,
@@ -314,6 +312,7 @@ async fn renew_secret_lease(
         ..mount.lifetime()
     };
     let (ttl, warning) = lifetime.ttl()?;
+
     let previous_expiry_ms = entry.expires_ms;
     entry.renewed_ms = now_ms;
     entry.start_period(&lease, ttl, now_ms)?;
@@ -323,6 +322,7 @@ async fn renew_secret_lease(
     );
     leases::put(&id, Some(previous_expiry_ms), &entry, &mut batch)?;
     cx.engine.commit_with_response(batch);
+
     Ok(Response {
         lease_id: cx.engine.namespace.lease_id(&id),
         lease_duration: ttl,
@@ -332,7 +332,7 @@ async fn renew_secret_lease(
     })
 }
 
-/// Vault's clients may ask not to wait.
+/// The response to a revocation: 202 if the client chose not to wait, as in Vault.
 fn revocation_response(sync: Option<bool>) -> Response {
     Response {
         status: (sync == Some(false)).then_some(202),
@@ -341,10 +341,8 @@ fn revocation_response(sync: Option<bool>) -> Response {
 }
 
 async fn revoke_lease(cx: SysContext<'_>, params: LeaseRequest) -> Result<Response, Failure> {
-    let (core, id) = (
-        cx.engine.core()?,
-        &*params.stored_lease_id(cx.engine).await?,
-    );
+    let core = cx.engine.core()?;
+    let id = &*params.stored_lease_id(cx.engine).await?;
     let mut revocation = end_lease(cx, id).await?;
     if !leases::is_secret_lease_id(id) {
         return Ok(revocation_response(params.sync));
@@ -353,8 +351,9 @@ async fn revoke_lease(cx: SysContext<'_>, params: LeaseRequest) -> Result<Respon
         core.request_sweep();
         return Ok(revocation_response(params.sync));
     }
+
     if revocation.is_none() {
-        // Perhaps it had ended before, and is still to be revoked.
+        // The lease may have ended earlier, and its revocation may still be pending.
         let pending = pending_revocations(core, &cx.engine.namespace).await?;
         revocation = pending.find(core.storage(), id).await?;
     }
@@ -365,9 +364,10 @@ async fn revoke_lease(cx: SysContext<'_>, params: LeaseRequest) -> Result<Respon
     Ok(revocation_response(params.sync))
 }
 
-/// Ends the lease with this stored ID, if there is one. Returns what an engine still has to revoke.
+/// Ends the lease with this stored ID, if there is one. Returns the pending revocation if an engine still has to revoke its secret.
 async fn end_lease(cx: SysContext<'_>, id: &str) -> Result<Option<PendingRevocation>, Failure> {
-    let (core, mut batch) = (cx.engine.core()?, Batch::default());
+    let core = cx.engine.core()?;
+    let mut batch = Batch::default();
     if let Some(stored) = leases::read(core.storage(), id).await? {
         let revocation = leases::revoke(&stored, cx.request.now_ms, &mut batch)?;
         let request_id = cx.engine.request_id.derive_unique();
@@ -406,19 +406,21 @@ async fn revoke_under_prefix(
     if prefix.is_empty() {
         return Err(Failure::bad_request("a prefix must be specified"));
     }
+
     let sys = cx.engine;
     // A whole lease ID is a prefix too.
     let exact_id = to_stored_id(sys, prefix).await?;
     end_lease(cx, &exact_id).await?;
+
     let folder = format!("{}/", full_lease_path(sys, prefix).await?);
-    let (core, namespace) = (Arc::clone(sys.core()?), sys.namespace.clone());
-    let (id, clock) = (
-        sys.request_id.clone(),
-        RevocationClock::new(cx.request.now_ms, None),
-    );
+    let core = Arc::clone(sys.core()?);
+    let namespace = sys.namespace.clone();
+    let id = sys.request_id.clone();
+    let clock = RevocationClock::new(cx.request.now_ms, None);
     let is_sync = params.sync != Some(false) || force;
     // A forced or asynchronous revocation must not wait for one that an external system delays.
     let target = format!("prefix {force} {is_sync} {folder}");
+
     let work = async move {
         let storage = core.storage();
         leases::revoke_prefix(storage, &folder, &id, clock).await?;
@@ -435,23 +437,23 @@ async fn revoke_under_prefix(
         let pending = pending_revocations(&core, &namespace).await?;
         revocation::revoke_matching(&core, pending, is_covered, force, clock).await
     };
+
     bulk::run_to_completion(sys.core()?, target, work).await?;
     Ok(revocation_response(params.sync))
 }
 
-/// Ends everything that was given out under a local path of the request's namespace.
+/// Ends all leases and tokens that were issued under a local path of the request's namespace.
 pub(super) async fn end_all_leases_under(sys: &Sys, prefix: &str) -> Result<(), Failure> {
-    let (core, prefix) = (Arc::clone(sys.core()?), full_lease_path(sys, prefix).await?);
-    let (id, clock) = (
-        sys.request_id.clone(),
-        RevocationClock::new(sys.node.now_ms(), None),
-    );
+    let core = Arc::clone(sys.core()?);
+    let prefix = full_lease_path(sys, prefix).await?;
+    let id = sys.request_id.clone();
+    let clock = RevocationClock::new(sys.node.now_ms(), None);
     let target = format!("path {prefix}");
     let work = async move { leases::revoke_prefix(core.storage(), &prefix, &id, clock).await };
     bulk::run_to_completion(sys.core()?, target, work).await
 }
 
-/// Revokes all that `mount` has given out: it is about to be removed.
+/// Executes the pending revocations of `mount`, which is about to be removed.
 pub(super) async fn revoke_mount_leases(
     core: &Core,
     mount: &Mount,
@@ -461,7 +463,7 @@ pub(super) async fn revoke_mount_leases(
         PendingRevocationScan::for_mounts(core.storage(), |uuid| uuid == mount.uuid).await?;
     let result = revocation::revoke_matching(core, pending, |_| true, false, clock).await;
     result.map_err(|error| {
-        // No reason to discard a lease.
+        // These errors are no reason to discard a lease, so they get no hint to do so.
         if matches!(
             error,
             Failure::NotLeader | Failure::NoLeader | Failure::Sealed | Failure::OutcomeUnknown
@@ -469,7 +471,8 @@ pub(super) async fn revoke_mount_leases(
             return error;
         }
         Failure::BadRequest(format!(
-            "the mount is disabled, but cannot be removed yet: failed to revoke its leases: {error}; try again, or discard the leases with sys/leases/revoke-force/{}",
+            "the mount is disabled, but cannot be removed yet: failed to revoke its leases: \
+             {error}; try again, or discard the leases with sys/leases/revoke-force/{}",
             mount.local_path().trim_end_matches('/')
         ))
     })
@@ -522,7 +525,7 @@ struct IrrevocableLease {
     mount_id: String,
 }
 
-/// What is left of them, oldest first, up to `most`.
+/// Collects up to `limit` irrevocable leases, sorted oldest first.
 async fn collect_irrevocable(
     cx: SysContext<'_>,
     limit: usize,
@@ -536,6 +539,7 @@ async fn collect_irrevocable(
         .await?;
     revocations
         .sort_by(|first, second| (first.since_ms, &first.id).cmp(&(second.since_ms, &second.id)));
+
     let mounts = core.mounts().current(core.storage()).await?;
     let accessor = |uuid: &str| {
         let mount = mounts.in_namespace(&cx.engine.namespace).find_by_uuid(uuid);
@@ -570,6 +574,7 @@ async fn list_irrevocable(
                 Failure::bad_request("invalid 'limit' value, must be a positive number or \"none\"")
             })?,
     };
+
     let leases = collect_irrevocable(cx, max_leases).await?;
     let is_truncated = leases.len() >= max_leases && !wants_all;
     let response = Response::from_data(&IrrevocableLeasesResponse {
@@ -597,7 +602,8 @@ async fn count_irrevocable(
     params: IrrevocableLeasesRequest,
 ) -> Result<Data<IrrevocableLeaseCountResponse>, Failure> {
     params.validate()?;
-    let (core, mut count) = (cx.engine.core()?, IrrevocableLeaseCountResponse::default());
+    let core = cx.engine.core()?;
+    let mut count = IrrevocableLeaseCountResponse::default();
     let mounts = cx.engine.mounts().await?;
     let mut pending = pending_revocations(core, &cx.engine.namespace).await?;
     while let Some(page) = pending.next_page(core.storage()).await? {

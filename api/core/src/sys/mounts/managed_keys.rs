@@ -1,9 +1,9 @@
-//! `sys/managed-keys`: which keys in an HSM there are for engines, and which mount may use them.
+//! `sys/managed-keys`: registers HSM keys for use by engines, and controls which mounts may use them.
 //!
 //! Invariants
-//! - Only a PIN that the token has accepted is stored. It is seal-wrapped, never shown, and opens no other key than the one it came with.
-//! - A name keeps its public key until it is removed. The id is made of both, so registering the same again restores what used it.
-//! - Only mounts of the root namespace use managed keys: a namespace's administrator could allow himself any.
+//! - Only a PIN that the token has accepted is stored. It is seal-wrapped, never returned, and used only for the key that it was registered with.
+//! - A name keeps its public key until it is deleted. The ID is derived from both, so registering the same key under the same name restores whatever referred to it.
+//! - Only mounts of the root namespace can use managed keys, because a namespace's administrator could otherwise allow any key.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
@@ -63,6 +63,7 @@ async fn register_key(
         ..existing.settings.clone()
     });
     let mut settings = change.apply_to(previous_settings)?;
+
     if settings.pin.reveal().is_empty() {
         let pin_required = || Failure::bad_request("pin is required unless only any_mount changes");
         let mut record = existing.ok_or_else(pin_required)?;
@@ -78,14 +79,17 @@ async fn register_key(
             "pin is the placeholder that a read returns; specify the real PIN, or omit the field",
         ));
     }
+
     let public = settings
         .register_and_verify(&**cx.engine.core()?.kms()?, existing.is_none())
         .await?;
     if existing.is_some_and(|existing| existing.public != public) {
         return Err(Failure::bad_request(
-            "this name is already registered for a different key; register the new key under another name",
+            "this name is already registered for a different key; register the new key under \
+             another name",
         ));
     }
+
     let id = managed_key_id(name, &public);
     cx.store.put(&id, &ManagedKeyNameRecord(name.clone()))?;
     cx.store.put(
@@ -100,7 +104,7 @@ async fn register_key(
     )
 }
 
-/// Stands for the PIN in answers, as in Vault.
+/// Replaces the PIN in responses, as in Vault.
 const REDACTED: &str = "redacted";
 
 #[derive(Serialize, JsonSchema)]
@@ -131,11 +135,12 @@ async fn read_key(
     key_response(name, record).map(Data)
 }
 
-/// In the types of the Terraform provider's schema, and without the settings that were left out, which it would plan to remove.
+/// Builds the response with the types of the Terraform provider's schema. Settings that the operator omitted are left out, because the provider would plan to remove them.
 fn key_response(name: String, record: ManagedKeyRecord) -> Result<Map<String, Value>, Failure> {
     let mut settings = record.settings;
     settings.pin = REDACTED.to_owned().into();
-    let (key_bits, force_rw_session) = (settings.key_bits, settings.force_rw_session);
+    let key_bits = settings.key_bits;
+    let force_rw_session = settings.force_rw_session;
     let mut data = fields::to_object(&ManagedKeyResponse {
         name,
         id: record.id,
@@ -145,7 +150,8 @@ fn key_response(name: String, record: ManagedKeyRecord) -> Result<Map<String, Va
         allow_store_key: false,
         settings,
     })?;
-    // A key from before feature level 2 reads as it always has, until it is written again.
+
+    // The response for a key from before feature level 2 stays unchanged until the key is written again.
     let Some(has_force_rw_session) = record.has_force_rw_session else {
         return Ok(data);
     };
@@ -201,10 +207,15 @@ async fn test_sign(cx: SysContext<'_>, params: TestSignManagedKeyRequest) -> Res
         .get_or_not_found::<ManagedKeyRecord>(&params.name)
         .await?;
     let hash = params.hash_algorithm.as_deref().unwrap_or("sha2-256");
-    let digest = tools::digest(hash, &random::bytes(32)?).filter(|_| hash.starts_with("sha2-"));
-    let digest = digest.ok_or_else(|| {
-        Failure::bad_request("hash_algorithm must be sha2-256, sha2-384 or sha2-512")
-    })?;
+    let digest = match tools::digest(hash, &random::bytes(32)?) {
+        Some(digest) if hash.starts_with("sha2-") => digest,
+        Some(_) | None => {
+            return Err(Failure::bad_request(
+                "hash_algorithm must be sha2-256, sha2-384 or sha2-512",
+            ));
+        }
+    };
+
     let kms = cx.engine.core()?.kms()?;
     kms.sign(
         &record.settings.to_kms_key()?,
@@ -225,7 +236,8 @@ async fn test_encrypt(cx: SysContext<'_>, NamePath { name }: NamePath) -> Result
             "only AES managed keys can encrypt; use test/sign for a key pair",
         ));
     }
-    let (kms, key) = (cx.engine.core()?.kms()?, settings.to_kms_key()?);
+    let kms = cx.engine.core()?.kms()?;
+    let key = settings.to_kms_key()?;
     let plaintext = random::bytes(MAX_PLAINTEXT_BYTES)?;
     let ciphertext = kms.encrypt(&key, &public, &plaintext, &[]).await?;
     if kms.decrypt(&key, &public, &ciphertext, &[]).await? != Some(plaintext) {

@@ -1,4 +1,4 @@
-//! What clients may say about a mount: decoding and checks of the bodies of enable and tune, in the real server's words.
+//! Parses and validates the request bodies that enable or tune a mount. The error messages are the reference server's.
 
 use std::{collections::BTreeMap, mem::take};
 
@@ -19,13 +19,12 @@ use crate::{
     },
 };
 
-/// Longest mount path, bytes.
 const MAX_PATH_BYTES: usize = 512;
-/// Most entries in a list or map of a mount's settings.
+/// The maximum number of entries in a list or map of a mount's settings.
 const MAX_ENTRIES: usize = 256;
-/// First segments that mounts may not take.
+/// First path segments that mounts may not use.
 const RESERVED_SEGMENTS: [&str; 5] = ["sys", "auth", "cubbyhole", "identity", "audit"];
-/// Engines that exist once, made at initialization.
+/// Singleton engines, which are created at initialization.
 const NOT_MOUNTABLE: [&str; 5] = ["system", "cubbyhole", "identity", "token", "ns_system"];
 
 type RawMountFields = Map<String, Value>;
@@ -34,7 +33,7 @@ type RawMountFields = Map<String, Value>;
 #[derive(Debug, Deserialize, JsonSchema)]
 #[expect(
     dead_code,
-    reason = "for the documentation: the fields are taken as they are sent"
+    reason = "only describes the schema: `apply_tuning` reads the raw fields"
 )]
 #[schemars(extend("required" = ["path"]))]
 pub(super) struct TuneMountRequest {
@@ -75,7 +74,7 @@ pub(super) fn is_reserved(path: &str) -> bool {
     RESERVED_SEGMENTS.contains(&first)
 }
 
-/// `path` without trailing slashes, if requests can reach a mount there.
+/// Returns `path` without trailing slashes. Fails if requests could not reach a mount there.
 fn bare_path(path: &str) -> Result<&str, ApiError> {
     let bare = path.trim_end_matches('/');
     if bare.is_empty() || bare.len() > MAX_PATH_BYTES {
@@ -90,7 +89,7 @@ fn bare_path(path: &str) -> Result<&str, ApiError> {
     Ok(bare)
 }
 
-/// The mount path with exactly one trailing slash.
+/// Validates the path of a secrets engine, and returns it with exactly one trailing slash.
 pub(crate) fn validate_mount_path(path: &str) -> Result<String, ApiError> {
     let bare = bare_path(path)?;
     if is_reserved(bare) {
@@ -99,12 +98,12 @@ pub(crate) fn validate_mount_path(path: &str) -> Result<String, ApiError> {
     Ok(format!("{bare}/"))
 }
 
-/// The same of an auth method, given without `auth/`.
+/// Validates the path of an auth method, given without `auth/`. Returns it with that prefix and exactly one trailing slash.
 pub(crate) fn validate_auth_path(path: &str) -> Result<String, ApiError> {
     Ok([AUTH_PREFIX, bare_path(path)?, "/"].concat())
 }
 
-/// The mount that an enable asks for.
+/// Builds the mount from a request to enable a secrets engine.
 pub(crate) fn parse_secrets_engine(path: &str, fields: &RawMountFields) -> Result<Mount, ApiError> {
     let mut options = parse_options(fields)?;
     let kind = parse_engine_type(fields, &mut options)?;
@@ -112,7 +111,7 @@ pub(crate) fn parse_secrets_engine(path: &str, fields: &RawMountFields) -> Resul
     build_mount(path, kind, options, fields)
 }
 
-/// The same for an auth method.
+/// Builds the mount from a request to enable an auth method.
 pub(crate) fn parse_auth_method(path: &str, fields: &RawMountFields) -> Result<Mount, ApiError> {
     let kind = match text_field(fields, "type")? {
         "" | "plugin" => text_field(fields, "plugin_name")?,
@@ -149,7 +148,7 @@ fn build_mount(
         None | Some(Value::Null) => {}
         Some(Value::Object(config)) => {
             check_plugin_version(kind, config)?;
-            // Where tunable settings are sent when a mount is enabled.
+            // `seal_wrap_mode` is also accepted in `config`, where an enable request has its tunable settings.
             apply_seal_wrap_mode(&mut mount, config)?;
             apply_enable_config(&mut mount.config, config)?;
         }
@@ -180,7 +179,7 @@ fn apply_seal_wrap_mode(mount: &mut Mount, fields: &RawMountFields) -> Result<()
     Ok(())
 }
 
-/// Name of the engine; the older `kv-v1` and `kv-v2` say the version in `options`.
+/// Returns the engine's name. The older types `kv-v1` and `kv-v2` become `kv`, with the version added to `options`.
 fn parse_engine_type<'f>(
     fields: &'f RawMountFields,
     options: &mut Option<BTreeMap<String, String>>,
@@ -205,7 +204,7 @@ fn parse_engine_type<'f>(
     Ok("kv")
 }
 
-/// Checks what the engine makes of its options.
+/// Validates the options that the engine interprets.
 fn check_options(kind: &str, options: Option<&BTreeMap<String, String>>) -> Result<(), ApiError> {
     let version = options.and_then(|options| options.get("version"));
     match (kind, version.map(String::as_str)) {
@@ -216,7 +215,7 @@ fn check_options(kind: &str, options: Option<&BTreeMap<String, String>>) -> Resu
     }
 }
 
-/// `options` as text: absent is an empty map and `null` none, as the real server keeps them apart.
+/// Parses `options` as a map of strings. An absent field is an empty map and `null` is `None`, because the reference server distinguishes them.
 fn parse_options(fields: &RawMountFields) -> Result<Option<BTreeMap<String, String>>, ApiError> {
     let options = match fields.get("options") {
         None => return Ok(Some(BTreeMap::new())),
@@ -240,7 +239,7 @@ fn parse_options(fields: &RawMountFields) -> Result<Option<BTreeMap<String, Stri
         .map(Some)
 }
 
-/// `options` as `key=value`, or as a list of those.
+/// Parses `options` given as `key=value`, or as a list of such strings.
 fn parse_option_pairs(pairs: &Value) -> Result<StringMap, ApiError> {
     #[derive(Deserialize, JsonSchema)]
     struct MountOptionsField {
@@ -254,7 +253,7 @@ fn parse_option_pairs(pairs: &Value) -> Result<StringMap, ApiError> {
     Ok(options)
 }
 
-/// Takes over the settings of an enable's `config`.
+/// Applies the `config` object of an enable request.
 fn apply_enable_config(config: &mut MountConfig, fields: &RawMountFields) -> Result<(), ApiError> {
     for (name, title, slot) in [
         (
@@ -281,11 +280,11 @@ fn apply_enable_config(config: &mut MountConfig, fields: &RawMountFields) -> Res
     apply_common_config(config, fields)
 }
 
-/// Takes over the settings of a tune. `force_no_cache` stays as the mount was enabled with.
+/// Applies the fields of a tune request. `force_no_cache` keeps the value that the mount was enabled with.
 pub(super) fn apply_tuning(mount: &mut Mount, fields: &RawMountFields) -> Result<(), ApiError> {
     check_tunable(mount, fields)?;
-    if let Some(enabled) =
-        bool_field(fields, "seal_wrap")?.filter(|enabled| *enabled != mount.seal_wrap)
+    if let Some(enabled) = bool_field(fields, "seal_wrap")?
+        && enabled != mount.seal_wrap
     {
         if !mount.may_change_seal_wrap() {
             return bad_request("seal_wrap cannot be changed on this mount");
@@ -296,6 +295,7 @@ pub(super) fn apply_tuning(mount: &mut Mount, fields: &RawMountFields) -> Result
         }
     }
     apply_seal_wrap_mode(mount, fields)?;
+
     let config = &mut mount.config;
     for (name, slot) in [
         ("default_lease_ttl", &mut config.default_lease_ttl),
@@ -313,6 +313,7 @@ pub(super) fn apply_tuning(mount: &mut Mount, fields: &RawMountFields) -> Result
             config.max_lease_ttl, config.default_lease_ttl
         ));
     }
+
     apply_common_config(config, fields)?;
     if fields.contains_key("description") {
         text_field(fields, "description")?.clone_into(&mut mount.description);
@@ -336,6 +337,7 @@ fn check_tunable(mount: &Mount, fields: &RawMountFields) -> Result<(), ApiError>
         Some(Value::String(text)) => !text.is_empty(),
         Some(_) => true,
     };
+
     if matches!(mount.path.as_str(), "sys/" | "cubbyhole/") {
         for name in [
             "default_lease_ttl",
@@ -348,6 +350,7 @@ fn check_tunable(mount: &Mount, fields: &RawMountFields) -> Result<(), ApiError>
             }
         }
     }
+
     if is_given("token_type") && !mount.is_auth() {
         return bad_request("'token_type' can only be modified on auth mounts");
     }
@@ -365,7 +368,7 @@ fn check_tunable(mount: &Mount, fields: &RawMountFields) -> Result<(), ApiError>
     check_plugin_version(&mount.kind, fields)
 }
 
-/// Any built-in version will do: a configuration that was written for Vault names Vault's.
+/// Accepts any built-in version, because a configuration that was written for Vault names Vault's version.
 fn check_plugin_version(kind: &str, fields: &RawMountFields) -> Result<(), ApiError> {
     match text_field(fields, "plugin_version")? {
         version if version.is_empty() || version.contains("+builtin") => Ok(()),
@@ -395,7 +398,7 @@ pub(super) fn remove_level_2_settings(config: &mut MountConfig) -> Vec<&'static 
     set.map(|(name, _)| name).collect()
 }
 
-/// Settings that enable and tune share.
+/// Applies the settings that enable and tune requests share.
 fn apply_common_config(config: &mut MountConfig, fields: &RawMountFields) -> Result<(), ApiError> {
     match text_field(fields, "listing_visibility")? {
         _ if !fields.contains_key("listing_visibility") => {}
@@ -411,12 +414,14 @@ fn apply_common_config(config: &mut MountConfig, fields: &RawMountFields) -> Res
         }
         other => return bad_request(format!("invalid value for 'token_type': {other:?}")),
     }
+
     if let Some(trims) = bool_field(fields, "trim_request_trailing_slashes")? {
         config.trim_request_trailing_slashes = trims;
     }
     if fields.contains_key("identity_token_key") {
         text_field(fields, "identity_token_key")?.clone_into(&mut config.identity_token_key);
     }
+
     match fields.get("user_lockout_config") {
         None | Some(Value::Null) => {}
         Some(Value::Object(lockout_fields)) => {
@@ -425,6 +430,7 @@ fn apply_common_config(config: &mut MountConfig, fields: &RawMountFields) -> Res
         }
         Some(_) => return wrong_type("user_lockout_config", "an object"),
     }
+
     for (name, slot) in [
         (
             "passthrough_request_headers",
@@ -455,7 +461,7 @@ fn apply_common_config(config: &mut MountConfig, fields: &RawMountFields) -> Res
     Ok(())
 }
 
-/// Takes over when users are locked out.
+/// Applies the fields of `user_lockout_config`.
 fn apply_lockout_config(
     lockout: &mut UserLockout,
     fields: &RawMountFields,
@@ -480,8 +486,7 @@ fn apply_lockout_config(
     Ok(())
 }
 
-/// Seconds; `None` leaves the setting alone, as the CLI sends an empty text for what was not said. Fails with the
-/// text that is no duration.
+/// Parses a duration in seconds. `None` leaves the setting unchanged, which includes the empty string that the CLI sends for an omitted flag. The error is the invalid value.
 fn ttl_field(fields: &RawMountFields, name: &str) -> Result<Option<u64>, String> {
     match fields.get(name) {
         None | Some(Value::Null) => Ok(None),
@@ -516,7 +521,7 @@ pub(super) fn bool_field(fields: &RawMountFields, name: &str) -> Result<Option<b
     }
 }
 
-/// A list of texts, or one text with commas. `null` is the empty list.
+/// Parses a list of strings, or one comma-separated string. `null` is the empty list.
 fn list_field(fields: &RawMountFields, name: &str) -> Result<Option<Vec<String>>, ApiError> {
     let list: Vec<String> = match fields.get(name) {
         None => return Ok(None),

@@ -1,6 +1,6 @@
 //! `sys/plugins/reload` and `sys/plugins/runtimes`, for a server in which every engine and auth method is built in.
 //!
-//! A built-in plugin has no process to restart, and reads its configuration from storage. So a reload only checks what it names.
+//! A built-in plugin has no process to restart, and reads its configuration from storage. So a reload only checks that the named plugin or mounts exist.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -62,9 +62,10 @@ async fn reload_plugins(
         (false, false) => Err(Failure::bad_request(
             "plugin and mounts are mutually exclusive",
         )),
-        (false, true) => reload_response(&scope, is_mounted(cx, &plugin, None).await?),
+        (false, true) => reload_response(&scope, is_mounted(cx, &plugin, PluginType::Any).await?),
         (true, false) => {
-            let (table, namespace) = (cx.engine.mounts().await?, &cx.engine.namespace);
+            let table = cx.engine.mounts().await?;
+            let namespace = &cx.engine.namespace;
             for path in &mounts {
                 let path = format!("{}/", path.trim_matches('/'));
                 let routed_mount = table
@@ -87,9 +88,9 @@ async fn reload_plugin_type(
 ) -> Result<Response, Failure> {
     let name = &params.name;
     let is_found = match params.r#type.as_str() {
-        "auth" => is_mounted(cx, name, Some(true)).await?,
-        "secret" => is_mounted(cx, name, Some(false)).await?,
-        "unknown" => is_mounted(cx, name, None).await?,
+        "auth" => is_mounted(cx, name, PluginType::Auth).await?,
+        "secret" => is_mounted(cx, name, PluginType::Secret).await?,
+        "unknown" => is_mounted(cx, name, PluginType::Any).await?,
         "database" => {
             let hint = "to reopen a database connection, write to reset/NAME on its mount";
             return Ok(reload_response(&params.scope, false)?.with_warning(hint));
@@ -99,18 +100,29 @@ async fn reload_plugin_type(
     reload_response(&params.scope, is_found)
 }
 
-/// Whether the request's namespace has a mount of this plugin. `is_auth`: only among auth methods, or only among secrets engines.
+/// The mounts that a reload applies to.
+#[derive(Clone, Copy)]
+enum PluginType {
+    Auth,
+    Secret,
+    Any,
+}
+
+/// Whether the request's namespace has a mount of the plugin with this name and type.
 async fn is_mounted(
     cx: SysContext<'_>,
     plugin: &str,
-    is_auth: Option<bool>,
+    plugin_type: PluginType,
 ) -> Result<bool, Failure> {
     let table = cx.engine.mounts().await?;
     let mut mounts = table.in_namespace(&cx.engine.namespace).iter();
     Ok(mounts.any(|mount| {
-        !mount.tainted
-            && mount.kind == plugin
-            && is_auth.is_none_or(|expected| expected == mount.is_auth())
+        let has_type = match plugin_type {
+            PluginType::Auth => mount.is_auth(),
+            PluginType::Secret => !mount.is_auth(),
+            PluginType::Any => true,
+        };
+        !mount.tainted && mount.kind == plugin && has_type
     }))
 }
 

@@ -1,5 +1,4 @@
-//! `sys/remount`: another path for an engine or an auth method. Its data stay where they are, so that it is done at once; clients still
-//! ask how it went, as they do of the real server.
+//! `sys/remount`: moves an engine or auth method to another path. Its data stays in place, so the move completes within the request. Clients still poll its status, as they do with the reference server.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -67,7 +66,8 @@ async fn remount(
         return refused("'from' and 'to' are both required".to_owned());
     }
     let with_slash = |path: &str| format!("{}/", path.trim_matches('/'));
-    let (source, target) = (with_slash(&from), with_slash(&to));
+    let source = with_slash(&from);
+    let target = with_slash(&to);
     let is_auth = source.starts_with(AUTH_PREFIX);
     if is_auth && !target.starts_with(AUTH_PREFIX) {
         return refused(format!(
@@ -84,7 +84,9 @@ async fn remount(
         Some(relative_path) => validate_auth_path(relative_path)?,
         None => validate_mount_path(&target)?,
     };
-    let (sys, core) = (cx.engine, cx.engine.core()?);
+
+    let sys = cx.engine;
+    let core = sys.core()?;
     let decide = |table: &MountTable| {
         check_path_in_namespace(sys, table, &source)?;
         check_path_in_namespace(sys, table, &target)?;
@@ -108,21 +110,24 @@ async fn remount(
         moved.path = target;
         Ok(Some((moved, MountChange::Write)))
     };
-    // The request's own id is that of its end, which says how it went.
+
+    // The move uses a derived ID, because the request's own ID belongs to the final commit, which records the status.
     let id = sys.request_id.derive_step("move");
     let storage = core.storage();
     let moved = core.mounts().change(storage, &id, sys.deadline, decide);
-    if let Err(refused) = moved.await {
-        // A repetition finds it moved.
+    if let Err(error) = moved.await {
+        // A retry fails here because the mount has already moved.
         if !was_applied(storage, id).await? {
-            return Err(refused.into());
+            return Err(error.into());
         }
     }
-    // What it has given out under its old path could not be found by the new one.
+
+    // End the leases and tokens that were issued under the old path, because they could not be found under the new one.
     // Version 0.2.0 could move a mount to a path that no request reaches. Nothing was issued there.
     if validate_path(&source).is_ok() {
         leases::end_all_leases_under(sys, &source).await?;
     }
+
     let migration_id = sys.request_id.to_string();
     cx.store.put(
         &migration_id,
@@ -141,11 +146,11 @@ async fn remount(
     ))
 }
 
-/// Whether the change of mounts with this id was made.
+/// Whether the mount table change with this request ID was applied.
 async fn was_applied(storage: &Storage, mut id: RequestId) -> Result<bool, Failure> {
     loop {
         match storage.idempotency_record(&id).await? {
-            // It was decided anew, under the next id.
+            // The change was retried under the next ID.
             Some(IdempotencyRecord::CheckFailed) => id = id.derive_retry(),
             Some(IdempotencyRecord::Applied { .. }) => return Ok(true),
             None => return Ok(false),

@@ -1,4 +1,4 @@
-//! What `sys/cluster` needs from the node for membership and upgrades.
+//! The node's interface for membership and upgrades, used by `sys/cluster`.
 
 use std::time::Instant;
 
@@ -23,7 +23,7 @@ pub trait NodeCluster: Send + Sync {
     async fn feature_levels(&self) -> Result<FeatureLevels, ClusterError> {
         Err(no_feature_levels_error())
     }
-    /// Raises the feature level if every member supports `level`, and waits for them to record it. Only the leader can.
+    /// Raises the feature level if every member supports `level`, and waits for them to record it. Succeeds only on the leader.
     async fn raise_feature_level(
         &self,
         _level: u32,
@@ -31,7 +31,7 @@ pub trait NodeCluster: Send + Sync {
     ) -> Result<FeatureLevels, ClusterError> {
         Err(no_feature_levels_error())
     }
-    /// Has every member scrub its storage, and compares the digests of their states.
+    /// Asks every member to scrub its storage, and compares the digests of their states.
     async fn verify_storage(
         &self,
         _throttle: bool,
@@ -40,30 +40,29 @@ pub trait NodeCluster: Send + Sync {
         let reason = "this node cannot verify its storage";
         Err(ClusterError::Refused(reason.to_owned()))
     }
-    /// Has the member of this name answer a request itself.
+    /// Sends a request to the member `name`, which handles it locally.
     async fn ask_member(
         &self,
         name: &str,
         request: http::Request<Bytes>,
         deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError>;
-    /// Hands leadership to the node of this name, or to the best one, and returns when another node leads.
+    /// Transfers leadership to the node `to`, or to the best candidate, and returns once another node is the leader.
     async fn step_down(&self, to: Option<String>, deadline: Instant) -> Result<(), ClusterError>;
-    /// Changes the part of the member of this name. `NotLeader` as well when it is about this node and another one has
-    /// just been made the leader: that one can do it.
+    /// Removes, promotes or demotes the member `name`. Also returns `NotLeader` if that member is this node and leadership was just transferred, so that the new leader makes the change.
     async fn change_peer(
         &self,
         change: PeerChange,
         name: &str,
         deadline: Instant,
     ) -> Result<(), ClusterError>;
-    /// The leader's view of the members; `None` on another node.
+    /// The leader's view of the members. `None` on any other node.
     fn autopilot(&self) -> Option<AutopilotState>;
-    /// The operator's settings of autopilot were changed through this node, the leader.
+    /// Notifies this node, the leader, that an operator has changed the autopilot configuration through it.
     fn autopilot_changed(&self, config: &AutopilotConfig);
-    /// Leader's side of a join, step one.
+    /// The leader's first step of a join: issues a challenge to the joining node.
     async fn join_challenge(&self, request: ChallengeRequest) -> Result<JoinChallenge, JoinError>;
-    /// Leader's side of a join, step two.
+    /// The leader's second step of a join: verifies the answer to the challenge, and adds the node.
     async fn join_answer(&self, request: JoinAnswerRequest) -> Result<JoinGrant, JoinError>;
 }
 

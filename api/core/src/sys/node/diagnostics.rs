@@ -1,4 +1,4 @@
-//! What `sys/diagnostics` and `sys/config/state` need from the node.
+//! The node's interface for `sys/diagnostics` and `sys/config/state`.
 
 use bytes::Bytes;
 use serde_json::{Map, Value};
@@ -9,20 +9,20 @@ use crate::ports::{ClusterError, MetricsFormat, MonitorFormat};
 
 /// Metrics, logging and the sanitized configuration.
 pub trait NodeDiagnostics: Send + Sync {
-    /// This node's metrics; `None`: the configuration turns this form off.
+    /// This node's metrics. `None` if the configuration disables this format.
     fn metrics(&self, format: MetricsFormat) -> Option<String>;
-    /// What the operator has configured, under Vault's names and without secrets.
+    /// The node's configuration, with Vault's setting names and without secrets.
     fn configuration(&self) -> Map<String, Value> {
         Map::new()
     }
-    /// Parts of the node, and the least severe level that each of them logs.
+    /// The node's loggers, each with the least severe level that it logs.
     fn log_levels(&self) -> Vec<(&'static str, Level)> {
         Vec::new()
     }
-    /// Has a part, or all, log from `level` on until the node is started again; `None`: as configured.
+    /// Sets the level of one logger, or of all loggers, until the node restarts. A `level` of `None` restores the configured level.
     fn set_log_level(
         &self,
-        _part: Option<&str>,
+        _logger: Option<&str>,
         _level: Option<Level>,
     ) -> Result<(), ClusterError> {
         Err(ClusterError::Refused(

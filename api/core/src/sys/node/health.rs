@@ -1,4 +1,4 @@
-//! What `sys/seal/status.rs` and `sys/cluster/nodes.rs` report about the node.
+//! The node's health interface, used by `sys/seal/status.rs` and `sys/cluster/nodes.rs`.
 
 use async_trait::async_trait;
 
@@ -7,9 +7,9 @@ use crate::ports::{LeaderStatus, NodeVitals, UnsealCheck};
 /// Whether this node can serve, and whether it could after a restart.
 #[async_trait]
 pub trait NodeHealth: Send + Sync {
-    /// `sys/leader`; only asked while unsealed.
+    /// The response of `sys/leader`. Called only while the node is unsealed.
     fn leader_status(&self) -> LeaderStatus;
-    /// How this node is. Cheap, and never asks the HSM.
+    /// This node's health report. Cheap, and never calls the HSM.
     fn vitals(&self) -> NodeVitals;
     /// The damage that this node has found in its storage and not repaired yet. Cheap. The text may name files.
     fn storage_damage(&self) -> Option<String> {
@@ -19,7 +19,7 @@ pub trait NodeHealth: Send + Sync {
     async fn awaits_promotion(&self) -> bool {
         false
     }
-    /// Whether this node could unseal itself again now. `None`: it is sealed, or has not tried yet.
+    /// The result of the last check whether this node could auto-unseal. `None` if it is sealed, or has not checked yet.
     fn unseal_trial(&self) -> Option<UnsealCheck> {
         None
     }
@@ -27,16 +27,15 @@ pub trait NodeHealth: Send + Sync {
     fn has_failed_seal_proof(&self) -> bool {
         false
     }
-    /// Tries it now. Why this node could not unseal itself; `None`: it could.
+    /// Checks now whether this node could auto-unseal. Returns the reason if it could not.
     async fn try_unseal(&self) -> Option<String> {
         self.unseal_trial().and_then(|trial| trial.why)
     }
-    /// Whether the node is about to stop: `sys/health` says so before anything else changes, so that a load balancer
-    /// sends requests elsewhere while this node still serves those it has.
+    /// Whether the node is about to stop. `sys/health` reports this before anything else changes, so that a load balancer routes requests elsewhere while this node still serves those in flight.
     fn is_leaving(&self) -> bool {
         false
     }
-    /// Whether the node leads, or has heard of a leader within a time in which any election ends.
+    /// Whether the node is the leader, or has heard from one within the time that an election can take.
     fn has_leader(&self) -> bool {
         true
     }

@@ -1,4 +1,4 @@
-//! What `sys/seal` needs from the node for key rotation and the seal report.
+//! The node's interface for key rotation and the seal report, used by `sys/seal`.
 
 use std::time::Instant;
 
@@ -19,20 +19,19 @@ use crate::{
 /// Rotation and inventory of the barrier keys, the seal keys and the cluster CA.
 #[async_trait]
 pub trait NodeKeyManagement: Send + Sync {
-    /// Replaces the barrier's key; what older ones have encrypted stays readable. Only the leader can. Once for each `request`, however often
-    /// it comes. When it returns, this node encrypts by the new one.
+    /// Rotates the barrier key. Data encrypted with older keys stays readable. Succeeds only on the leader, and is idempotent per `request`. When it returns, this node encrypts with the new key.
     async fn rotate_barrier_key(
         &self,
         request: &RequestId,
         deadline: Instant,
     ) -> Result<(), StorageError>;
-    /// Has another key of the HSM's take over; `Some`: what that waits for. Only the leader can. Once for each `request`, however often it comes.
+    /// Rotates the seal key in the HSM. Returns the reason if the new key cannot become active yet. Succeeds only on the leader, and is idempotent per `request`.
     async fn rotate_seal_key(
         &self,
         request: &RequestId,
         deadline: Instant,
     ) -> Result<Option<String>, ClusterError>;
-    /// Has the nodes know one another by another CA, step by step, in the background. Only the leader can. Once for each `request`.
+    /// Starts a stepwise background rotation of the CA that authenticates nodes to each other. Succeeds only on the leader, and is idempotent per `request`.
     async fn rotate_cluster_ca(
         &self,
         request: &RequestId,
@@ -48,7 +47,7 @@ pub trait NodeKeyManagement: Send + Sync {
     ) -> Result<Vec<PhysicalKey>, StorageError> {
         Ok(seal_keys::list_unchecked_keys(self.keys().await?, counts))
     }
-    /// What the header of a stored value says. Does not ask the HSM.
+    /// Parses the header of a stored value. Does not call the HSM.
     fn value_header(&self, _stored: &[u8]) -> ValueHeader {
         ValueHeader {
             outer: OuterEncryption::Unrecognized,
@@ -56,7 +55,7 @@ pub trait NodeKeyManagement: Send + Sync {
             parts: 0,
         }
     }
-    /// The seal keys, for the seal report. Asks the HSMs for their attributes only if given a time to wait until.
+    /// The seal keys, for the seal report. Queries the HSMs for key attributes only if `attributes_until` gives a deadline.
     async fn seal_inventory(
         &self,
         _attributes_until: Option<Instant>,
@@ -73,7 +72,7 @@ pub trait NodeKeyManagement: Send + Sync {
         let reason = "this node cannot query the other nodes";
         Err(ClusterError::Refused(reason.to_owned()))
     }
-    /// Cancels a change of the seal key that has not taken over, and returns warnings. Only the leader can.
+    /// Cancels a seal key change whose new key is not active yet, and returns warnings. Succeeds only on the leader.
     async fn cancel_seal_key_change(&self) -> Result<Vec<String>, ClusterError> {
         let reason = "this node cannot cancel a seal key change";
         Err(ClusterError::Refused(reason.to_owned()))

@@ -1,4 +1,4 @@
-//! What `sys/seal` needs from the node to change its phase.
+//! The node's interface for lifecycle changes, used by `sys/seal`.
 
 use async_trait::async_trait;
 
@@ -10,27 +10,25 @@ use crate::ports::{
 /// Initialization, joining, unsealing and sealing.
 #[async_trait]
 pub trait NodeLifecycle: Send + Sync {
-    /// Whether there is a cluster, for who makes one if there is none. Waits while the node still reads its data directory; `None` when
-    /// that takes too long.
+    /// Whether the node belongs to an initialized cluster, for callers that would otherwise initialize one. Waits while the node is still reading its data directory, and returns `None` if that takes too long.
     async fn is_initialized(&self) -> Option<bool>;
-    /// `sys/init`.
+    /// Initializes a new cluster, for `sys/init`.
     async fn init(&self, request: InitRequest) -> Result<InitResult, InitError>;
-    /// Whether this node, though unsealed, takes unseal keys: they were replaced, and a new seal key needs the new ones.
+    /// Whether this node accepts unseal keys although it is unsealed, because they were replaced and a new seal key needs the new ones.
     fn lacks_unseal_keys(&self) -> bool {
         false
     }
-    /// `sys/unseal`. When the last share that is needed was right, returns as soon as the node serves, or after some seconds.
+    /// Executes one step of `sys/unseal`. After the last required share, if the shares are correct, it returns as soon as the node serves requests, or after a few seconds.
     async fn unseal(&self, _step: UnsealStep) -> Result<(), UnsealError> {
         let reason = "this node uses auto-unseal and does not accept unseal keys";
         Err(UnsealError::Refused(reason.to_owned()))
     }
-    /// `sys/storage/raft/join` on the joining node. `true`: joined.
+    /// Executes `sys/storage/raft/join` on the joining node. Returns whether the node has joined.
     async fn join(&self, request: JoinRequest) -> Result<bool, JoinError>;
-    /// Set while this node makes a new cluster, different for each attempt: a node that is about to make one asks the others
-    /// after it has said so itself.
+    /// A marker that is set while this node initializes a new cluster, and differs for each attempt. A node that is about to initialize sets its own marker first, and then queries the other nodes.
     fn initializing(&self) -> Option<String> {
         None
     }
-    /// Has the node forget its keys until it is started again. Another one leads from then on.
+    /// Removes the keys from this node's memory until it restarts. Another node is the leader from then on.
     async fn seal(&self) -> Result<(), ClusterError>;
 }

@@ -1,4 +1,4 @@
-//! What `http` and `dispatch` need from the node, and every folder of `sys` shares.
+//! The node's interface for `http` and `dispatch`, which all folders of `sys` also use.
 
 use std::{sync::Arc, time::Instant};
 
@@ -16,36 +16,35 @@ use crate::{
 /// The node that serves a request: its core, its role, its clock, and forwarding to the leader.
 #[async_trait]
 pub trait LocalNode: NodeParts + Send + Sync + 'static {
-    /// Everything that works on decrypted data; `None` while the node is sealed or not initialized.
+    /// The state that works on decrypted data. `None` while the node is sealed or not initialized.
     fn core(&self) -> Option<Arc<Core>>;
-    /// As [`LocalNode::core`], waiting, for as long as that is worth it, while there will be one in a moment: the node has just started and
-    /// unseals itself, or opens the keys of restored data.
+    /// Like [`LocalNode::core`], but waits, at most until `until`, if a core is expected shortly: the node has just started and is auto-unsealing, or is decrypting the keys of restored data.
     async fn core_soon(&self, until: Instant) -> Option<Arc<Core>>;
-    /// DR replication; `None`: this node does not support it.
+    /// The DR replication interface. `None` if this node does not support it.
     fn dr(&self) -> Option<&dyn DrReplication> {
         None
     }
-    /// The part this node plays now.
+    /// This node's current role.
     fn role(&self) -> NodeRole;
-    /// `sys/seal-status`. Never touches the HSM.
+    /// The response of `sys/seal-status`. Never calls the HSM.
     fn seal_status(&self) -> SealStatus;
     /// The setting `strict_policies`, or `true` if the cluster has ever reached the level that enables it; otherwise `None`.
     fn strict_policies(&self) -> Option<bool> {
         None
     }
-    /// Sends a whole request to the leader and gives back its whole answer.
+    /// Forwards a buffered request to the leader and returns its buffered response.
     async fn forward(
         &self,
         request: http::Request<Bytes>,
         deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError>;
-    /// As [`LocalNode::forward`] for a body of any length, which can be sent once only. `until` bounds the wait for a leader.
+    /// Like [`LocalNode::forward`], for a streamed body of any length, which can be sent only once. `until` bounds the wait for a leader.
     async fn forward_stream(
         &self,
         request: http::Request<BodyStream>,
         until: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError>;
-    /// Whether this node falls behind the leader and knows it: reads are better answered there.
+    /// Whether this node knows that it lags behind the leader, so that reads are better served there.
     fn falls_behind(&self) -> bool {
         false
     }

@@ -1,6 +1,6 @@
-//! The node around the API, as small traits that the server implements.
+//! The API's interface to the node, as small traits that the server implements.
 //!
-//! The pipeline holds a [`LocalNode`]. A handler asks it for the trait of its subject ([`NodeParts`]), which costs no allocation.
+//! The pipeline holds a [`LocalNode`]. A handler gets the trait that it needs from it through [`NodeParts`], without an allocation.
 
 mod cluster;
 mod diagnostics;

@@ -1,11 +1,11 @@
-//! How a handler gets from the node to the one trait that it uses.
+//! Accessors that give a handler the one node trait that it uses.
 
 use super::{
     NodeCluster, NodeDiagnostics, NodeHealth, NodeKeyManagement, NodeLifecycle, NodeShares,
     NodeSnapshots,
 };
 
-/// The node as each of its traits. Every type that implements them all has this one too.
+/// Views of the node as each of its traits. Implemented for every type that implements them all.
 pub trait NodeParts {
     /// See [`NodeCluster`].
     fn cluster(&self) -> &dyn NodeCluster;

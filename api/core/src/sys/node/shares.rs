@@ -1,4 +1,4 @@
-//! What `sys/seal/shares` needs from the node.
+//! The node's interface for key shares, used by `sys/seal/shares`.
 
 use std::time::Instant;
 
@@ -13,15 +13,15 @@ use crate::{
 /// The recovery or unseal key, its shares, and the root key.
 #[async_trait]
 pub trait NodeShares: Send + Sync {
-    /// Whether `shares`, as many as are needed, add up to the cluster's recovery key. Asks the HSM, once.
+    /// Whether `shares`, a threshold of them, reconstruct the cluster's recovery key. Calls the HSM once.
     async fn is_recovery_key(&self, shares: &[Zeroizing<Vec<u8>>]) -> Result<bool, StorageError>;
-    /// How the recovery key is shared, by this node's state.
+    /// The number of shares and the threshold of the recovery key, according to this node's state.
     async fn sharing(&self) -> Result<ShamirConfig, StorageError>;
-    /// A new key and its shares.
+    /// Generates a key and splits it into shares.
     fn new_shares(&self, sharing: ShamirConfig) -> Result<NewShares, StorageError>;
-    /// Whether `shares`, as many as are needed, add up to `key`.
+    /// Whether `shares`, a threshold of them, reconstruct `key`.
     fn add_up_to(&self, shares: &[Zeroizing<Vec<u8>>], key: &[u8]) -> bool;
-    /// What has to be written, and on which conditions, for `key` to take the place of the cluster's recovery key. Asks the HSM.
+    /// The writes and preconditions that replace the cluster's recovery key with `key`. Calls the HSM.
     async fn recovery_key_rows(
         &self,
         key: &[u8],
@@ -32,7 +32,7 @@ pub trait NodeShares: Send + Sync {
     async fn nodes_with_old_unseal_keys(&self, _deadline: Instant) -> Vec<String> {
         Vec::new()
     }
-    /// Replaces the root key, by which the keyring is encrypted. Only the leader can.
+    /// Rotates the root key, which encrypts the keyring. Succeeds only on the leader.
     async fn rotate_root_key(
         &self,
         request: &RequestId,

@@ -1,4 +1,4 @@
-//! What `sys/cluster` needs from the node for snapshots and backup.
+//! The node's interface for snapshots and backup, used by `sys/cluster`.
 
 use async_trait::async_trait;
 
@@ -7,10 +7,10 @@ use crate::ports::{
     restore::{RestoreOptions, SnapshotReport},
 };
 
-/// What only the leader knows about the backup. It is not stored.
+/// The health of continuous backup, which only the leader knows. It is not stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Health {
-    /// The age of the oldest change that is not in the backup yet; 0 if there is none. `None`: unknown.
+    /// The age of the oldest change that is not in the backup yet: 0 if there is none, and `None` if it is unknown.
     pub age_ms: Option<u64>,
     /// The last attempt failed, or the configuration cannot be read.
     pub is_failing: bool,
@@ -27,19 +27,18 @@ pub trait NodeSnapshots: Send + Sync {
     fn timeline(&self) -> Option<String> {
         None
     }
-    /// The current value for [`Outcome::timeline`](crate::snapshot_auto::Outcome::timeline). Cheap.
+    /// The current value for [`SnapshotScheduleStatus::timeline`](crate::snapshot_auto::SnapshotScheduleStatus::timeline). Cheap.
     fn schedule_timeline(&self) -> Option<String> {
         None
     }
     /// The state as a snapshot file. The caller has made sure that this node's state is recent enough.
     async fn snapshot(&self) -> Result<BodyStream, SnapshotError>;
-    /// Checks a snapshot file and, as `options` say, replaces all data with it (only the leader can) or creates a cluster from it (only
-    /// a node that belongs to none can).
+    /// Verifies a snapshot file and, depending on `options`, replaces all data with it (only on the leader) or creates a cluster from it (only on a node that belongs to none).
     async fn restore_with(
         &self,
         file: BodyStream,
         options: RestoreOptions,
     ) -> Result<SnapshotReport, SnapshotError>;
-    /// Whether this node belongs to no cluster yet, so that one can be made of a snapshot here.
+    /// Whether this node belongs to no cluster yet, so that it can create one from a snapshot.
     fn is_empty(&self) -> bool;
 }

@@ -12,7 +12,7 @@ use crate::{
 };
 
 const MAX_VALUES: usize = 100_000;
-/// How long one request counts.
+/// The maximum time that one request spends counting values.
 const MAX_COUNT_DURATION: Duration = Duration::from_secs(2);
 
 #[rustfmt::skip]
@@ -43,20 +43,22 @@ async fn read_seal_report(
     if !(1..=MAX_VALUES).contains(&values) {
         return Err(Failure::bad_request("limit must be from 1 to 100000"));
     }
+
     let sys = cx.engine;
     let storage = sys.core()?.storage();
-    // Also for a client that accepts stale reads.
+    // Linearize even if the client accepts stale reads.
     storage.linearize(sys.deadline).await?;
     let from = match params.cursor.as_str() {
         "" => SealReportPosition::default(),
         cursor => SealReportPosition::from_cursor(storage, cursor)?,
     };
+
     let table = sys.mounts().await?;
     let now = Instant::now();
     let remaining = sys.deadline.saturating_duration_since(now);
     let until = now + MAX_COUNT_DURATION.min(remaining / 4);
     let header = |stored: &[u8]| sys.node.key_management().value_header(stored);
-    let counted = seal_report::count_page(
+    let counting = seal_report::count_page(
         storage,
         &table,
         &header,
@@ -66,7 +68,8 @@ async fn read_seal_report(
             deadline: until,
         },
     );
-    let counted = counted.await?;
+    let counted = counting.await?;
+
     // An HSM that hangs makes the attributes unknown instead of failing the request.
     let attributes_until = counted.is_last().then(|| until + remaining / 4);
     let seals = sys

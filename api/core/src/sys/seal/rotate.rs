@@ -1,4 +1,4 @@
-//! `sys/rotate` and `sys/sealwrap`: replacing the keys of the barrier and of the HSM, and what is still protected by old ones.
+//! `sys/rotate` and `sys/sealwrap/rewrap`: rotates the barrier key, the seal key and the cluster CA, and reports and rewraps the values that older keys still protect.
 
 use std::time::Duration;
 
@@ -72,7 +72,7 @@ async fn read_rotation_config(
     (): (),
 ) -> Result<Data<KeyRotationConfigResponse>, Failure> {
     let config: RotationConfig = cx.store.get("").await?.unwrap_or_default();
-    // So does Vault.
+    // Like Vault, return 0 as a number and any other duration as a string.
     let format_duration = |seconds: u64| match seconds {
         0 => json!(0),
         seconds => duration::format_go(Duration::from_secs(seconds)).into(),
@@ -208,10 +208,12 @@ async fn read_rewrap_status(
     let keys = cx.engine.node.key_management().keys().await?;
     let mut seal_keys = physical_keys(cx.engine).await?;
     seal_keys.retain(|key| key.version.is_some() && key.purpose == KeyPurpose::Encryption);
-    // A key that took over meanwhile must not be reported with the result of the previous walk.
+
+    // A key that became active meanwhile must not be reported with the result of the previous rewrap.
     let is_complete = status.is_complete && rewrap::status(storage).await? == status;
     let progress = status.progress.unwrap_or_default();
     let unreadable = unreadable_values(cx.engine, &progress).await?;
+
     let format_time = |ms: u64| (ms > 0).then(|| format_timestamp(ms)).flatten();
     let active = keys.barrier.last().map(|(term, _)| *term);
     Ok(Data(RewrapStatusResponse {
@@ -249,6 +251,7 @@ async fn unreadable_values(
     if unreadable.is_empty() {
         return Ok(Vec::new());
     }
+
     let table = sys.mounts().await?;
     let values = unreadable.into_iter().map(|value| {
         let stored = value.path.unwrap_or_else(|| value.key.clone());
@@ -273,7 +276,7 @@ async fn unreadable_values(
     Ok(values.collect())
 }
 
-/// 204: it has begun; 200: it was going on.
+/// Responds with 204 if it started a rewrap, and with 200 if one was already running.
 async fn start_rewrap(cx: SysContext<'_>, _: UntypedParams) -> Result<Response, Failure> {
     let storage = cx.engine.core()?.storage();
     match rewrap::begin(storage, cx.request.now_ms).await? {

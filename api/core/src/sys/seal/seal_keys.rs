@@ -9,8 +9,9 @@ use crate::{
     sys::{Sys, SysContext},
 };
 
-const MANUAL_SNAPSHOTS_NOTE: &str = "The server does not know about snapshots that were saved manually or copied elsewhere. \
-    `strongroom operator raft snapshot inspect` lists the keys that one needs.";
+const MANUAL_SNAPSHOTS_NOTE: &str = "The server does not know about snapshots that were saved \
+    manually or copied elsewhere. `strongroom operator raft snapshot inspect` lists the keys that \
+    one needs.";
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
@@ -53,13 +54,15 @@ async fn discard_unreadable(
     let unreadable = rewrap::unreadable::list_recorded(storage, &progress).await?;
     let unknown = || {
         Failure::bad_request(
-            "no unreadable value has this id; read sys/sealwrap/rewrap again when it is not running",
+            "no unreadable value has this id; read sys/sealwrap/rewrap again when it is not \
+             running",
         )
     };
     let value = unreadable.iter().find(|value| value.key == params.id);
     let value = value.ok_or_else(unknown)?;
     let batch = value.to_delete_batch(storage).await?.ok_or_else(unknown)?;
-    let (sys, key) = (cx.engine, value.stored_key()?);
+    let sys = cx.engine;
+    let key = value.stored_key()?;
     sys.node
         .key_management()
         .confirm_unreadable(&key, sys.deadline)
@@ -68,10 +71,10 @@ async fn discard_unreadable(
     Ok(())
 }
 
-/// Counts values first and asks the members afterwards: a snapshot that starts in between then needs no more than the values do.
+/// Lists the physical seal keys. It counts the values first and queries the members afterwards, so that a snapshot that starts in between needs no keys other than those that the values need.
 pub(super) async fn physical_keys(sys: &Sys) -> Result<Vec<PhysicalKey>, Failure> {
     let storage = sys.core()?.storage();
-    // Also for a client that accepts stale reads.
+    // Linearize even if the client accepts stale reads.
     storage.linearize(sys.deadline).await?;
     storage.barrier().catch_up().await?;
     let counts = rewrap::value_counts(storage).await?;

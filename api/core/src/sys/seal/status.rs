@@ -1,4 +1,4 @@
-//! Health, seal, leader, members, keys; and init.
+//! The endpoints that initialize, unseal and join a node, and that report its health and the status of the seal, the leader, the members and the barrier key.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use schemars::JsonSchema;
@@ -44,7 +44,7 @@ async fn read_seal_status(cx: SysContext<'_>, (): ()) -> Result<PlainJson<SealSt
     Ok(PlainJson(with_api_version(cx.engine.node.seal_status())))
 }
 
-/// With the version that clients see.
+/// Replaces the version with the one that clients see.
 fn with_api_version(status: SealStatus) -> SealStatus {
     SealStatus {
         version: VERSION.to_owned(),
@@ -93,10 +93,12 @@ async fn read_backend_status(
     (): (),
 ) -> Result<PlainJson<SealBackendStatusResponse>, Failure> {
     let node = &cx.engine.node;
-    let (status, trial) = (node.seal_status(), node.health().unseal_trial());
+    let status = node.seal_status();
+    let trial = node.health().unseal_trial();
     let failed = trial.as_ref().filter(|trial| trial.why.is_some());
     let failed_ms = failed.map(|failed| failed.since_ms);
-    // A sealed node is at it, and says in its seal status what is in the way.
+
+    // A sealed node is already trying to unseal, and its seal status says what prevents that.
     let (could_unseal, mut warnings) = match &trial {
         _ if status.sealed => (Some(false), status.warnings),
         _ if !status.recovery_seal => {
@@ -109,6 +111,7 @@ async fn read_backend_status(
         ),
         None => (None, Vec::new()),
     };
+
     let backend = |name, failed_ms: Option<u64>| SealBackendHealth {
         name,
         healthy: failed_ms.is_none() && !status.sealed,
@@ -116,7 +119,8 @@ async fn read_backend_status(
         disabled: false,
         unhealthy_since: failed_ms.and_then(format_timestamp),
     };
-    let (mut backends, mut since_ms) = (Vec::new(), failed_ms);
+    let mut backends = Vec::new();
+    let mut since_ms = failed_ms;
     for seal in trial.iter().flat_map(|trial| &trial.seals) {
         let failed_ms = seal.why.as_ref().map(|_| seal.since_ms);
         since_ms = since_ms.into_iter().chain(failed_ms).min();
@@ -130,10 +134,11 @@ async fn read_backend_status(
     if backends.is_empty() {
         backends.push(backend(status.seal_type, failed_ms));
     }
-    // What cannot be read now is not known to be so; the rest of the answer matters most then.
+
+    // A read error yields `false` instead of failing the request, because the rest of the response matters most in that case.
     let fully_wrapped = match node.core() {
         Some(core) => {
-            // In this order: a key that takes over in between starts another walk.
+            // Check the keys first: a key that becomes active in between starts another rewrap.
             node.key_management()
                 .keys()
                 .await
@@ -144,6 +149,7 @@ async fn read_backend_status(
         }
         None => false,
     };
+
     Ok(PlainJson(SealBackendStatusResponse {
         healthy: since_ms.is_none() && !status.sealed,
         unhealthy_since: since_ms.and_then(format_timestamp),
@@ -155,20 +161,21 @@ async fn read_backend_status(
     }))
 }
 
-/// What anybody may ask; `initializing` is for other nodes, and only there while a cluster is being made.
+/// `sys/init` status. The `initializing` field is for other nodes, and is present only while a cluster is being initialized.
 async fn read_init_status(cx: SysContext<'_>, (): ()) -> Result<PlainJson<Value>, Failure> {
     let node = cx.engine.node.lifecycle();
     let Some(initialized) = node.is_initialized().await else {
         let reason = "the node is starting and does not know yet whether it is initialized";
         return Err(Failure::Unavailable(reason.to_owned()));
     };
-    // Asked afterwards: an attempt that has succeeded goes on being told.
-    Ok(PlainJson(
-        match node.initializing().filter(|_| !initialized) {
-            Some(attempt) => json!({ "initialized": initialized, "initializing": attempt }),
-            None => json!({ "initialized": initialized }),
-        },
-    ))
+    // Read the marker after `initialized`: an attempt that succeeds in between is still reported.
+    let body = match node.initializing() {
+        Some(attempt) if !initialized => {
+            json!({ "initialized": initialized, "initializing": attempt })
+        }
+        Some(_) | None => json!({ "initialized": initialized }),
+    };
+    Ok(PlainJson(body))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -193,6 +200,7 @@ async fn unseal(
             "the request needs a 'key', or reset=true",
         ));
     }
+
     let step = if params.reset {
         UnsealStep::Reset
     } else {
@@ -206,6 +214,7 @@ async fn unseal(
         {
             return Ok(PlainJson(with_api_version(status)));
         }
+
         match (params.migrate, status.migration) {
             (true, false) => {
                 let reason = "can't perform a seal migration, no migration seal found";
@@ -217,6 +226,7 @@ async fn unseal(
             }
             (true, true) | (false, false) => {}
         }
+
         let needs_share = !status.recovery_seal || params.migrate;
         let share = if needs_share {
             // An unsealed node may wait for a snapshot's unseal keys, whose threshold can differ.
@@ -235,11 +245,12 @@ async fn unseal(
             migrate: params.migrate,
         }
     };
+
     node.lifecycle().unseal(step).await?;
     Ok(PlainJson(with_api_version(node.seal_status())))
 }
 
-/// `sys/init`. The keys leave here once, in the answer, and are kept nowhere.
+/// `sys/init`. The keys are returned once, in the response, and are not stored.
 async fn init(cx: SysContext<'_>, params: InitRequest) -> Result<PlainJson<InitResponse>, Failure> {
     let node = &cx.engine.node;
     let status = node.seal_status();
@@ -250,23 +261,23 @@ async fn init(cx: SysContext<'_>, params: InitRequest) -> Result<PlainJson<InitR
             "Vault is already initialized".to_owned(),
         ));
     }
-    // Whatever is wrong with them must show before there is anything to give out.
+
+    // Parse all PGP keys first, so that an invalid one fails the request before any secret is generated.
     let now_ms = cx.request.now_ms;
-    let share_pgp_keys = if is_manual_unseal {
+    let share_key_texts = if is_manual_unseal {
         &params.pgp_keys
     } else {
         &params.recovery_pgp_keys
     };
-    let share_pgp_keys = share_pgp_keys.as_deref().unwrap_or_default();
-    let share_pgp_keys = PgpKey::from_texts(share_pgp_keys, now_ms).await?;
-    let root_token_pgp_key = params.root_token_pgp_key.as_ref();
-    let root_token_pgp_key = root_token_pgp_key.filter(|key| !key.is_empty());
-    let root_token_pgp_key = match root_token_pgp_key {
-        Some(key) => Some(PgpKey::from_text(key, now_ms).await?),
-        None => None,
+    let share_pgp_keys =
+        PgpKey::from_texts(share_key_texts.as_deref().unwrap_or_default(), now_ms).await?;
+    let root_token_pgp_key = match &params.root_token_pgp_key {
+        Some(text) if !text.is_empty() => Some(PgpKey::from_text(text, now_ms).await?),
+        Some(_) | None => None,
     };
     let break_glass_pgp_keys = params.break_glass_pgp_keys.as_deref().unwrap_or_default();
     let break_glass_pgp_keys = PgpKey::from_texts(break_glass_pgp_keys, now_ms).await?;
+
     let result = node.lifecycle().init(params).await?;
     let root_token = match root_token_pgp_key {
         Some(key) => BASE64
@@ -284,6 +295,7 @@ async fn init(cx: SysContext<'_>, params: InitRequest) -> Result<PlainJson<InitR
         .iter()
         .map(|key| BASE64.encode(key).into())
         .collect();
+
     Ok(PlainJson(if is_manual_unseal {
         InitResponse {
             keys: hex,
@@ -337,10 +349,10 @@ async fn join(cx: SysContext<'_>, params: JoinRequest) -> Result<PlainJson<JoinR
 }
 
 impl InitRequest {
-    /// How the break-glass key is to be shared; `None`: there is to be none.
+    /// The number of shares and the threshold of the break-glass key. `None` if no such key is requested.
     ///
     /// # Errors
-    /// What is wrong with the numbers, for the caller.
+    /// A message for the client if the numbers are invalid.
     pub fn break_glass(&self) -> Result<Option<ShamirConfig>, String> {
         let shares = self.break_glass_shares.unwrap_or_default();
         let threshold = self.break_glass_threshold.unwrap_or_default();
@@ -359,7 +371,7 @@ impl InitRequest {
     }
 }
 
-/// The rules of an initialization, in the real server's words. `by_hand`: operators unseal the nodes.
+/// Validates the parameters of an initialization. The error messages are the reference server's.
 fn validate_init(
     params: &InitRequest,
     seal_type: &str,
@@ -375,6 +387,7 @@ fn validate_init(
     {
         return Err(reason);
     }
+
     let is_set = |value: Option<u32>| value.unwrap_or(0) > 0;
     let has_keys = |keys: &Option<Vec<String>>| keys.as_ref().is_some_and(|keys| !keys.is_empty());
     let unseal_params = [
@@ -401,6 +414,7 @@ fn validate_init(
             "parameters {names} not applicable to seal type {seal_type}"
         ));
     }
+
     let (shares, threshold, pgp_keys, config_name) = if is_manual_unseal {
         let keys = &params.pgp_keys;
         (params.secret_shares, params.secret_threshold, keys, "seal")
@@ -414,12 +428,13 @@ fn validate_init(
     };
     let invalid_config = |reason| format!("invalid {config_name} configuration: {reason}");
     let threshold = threshold.unwrap_or_default();
-    // Asked for, not forgotten: they can be made later.
-    let has_none = !is_manual_unseal && shares == Some(0) && threshold == 0;
+    // An explicit 0, unlike an omitted field, requests no recovery shares. They can be generated later.
+    let wants_no_shares = !is_manual_unseal && shares == Some(0) && threshold == 0;
     let shares = shares.unwrap_or_default();
-    if !has_none {
+    if !wants_no_shares {
         validate_sharing(shares, threshold).map_err(invalid_config)?;
     }
+
     let pgp_keys = pgp_keys.as_ref().map_or(0, Vec::len);
     if pgp_keys != 0 && u32::try_from(pgp_keys) != Ok(shares) {
         let reason = "the number of PGP keys must equal the number of shares";
@@ -469,46 +484,93 @@ struct HealthRequest {
     uninitcode: String,
 }
 
-/// `sys/health`: the body is always the same, the status says what the node is.
+/// The HTTP status code for each state of a node, after the overrides of a [`HealthRequest`].
+struct HealthCodes {
+    uninitialized: u16,
+    sealed: u16,
+    damaged: u16,
+    audit_unhealthy: u16,
+    standby: u16,
+    active: u16,
+    removed: u16,
+    ha_unhealthy: u16,
+    /// `None` if the request does not set `sealunhealthycode`.
+    seal_unhealthy: Option<u16>,
+    dr_secondary: u16,
+}
+
+impl HealthCodes {
+    /// Parses every override, so that a mistake in any of them is reported whatever the node's state is.
+    fn parse(params: &HealthRequest) -> Result<Self, Failure> {
+        let code = |text: &str, default: u16| match text {
+            "" => Ok(default),
+            // A status below 200 is informational, not a final response.
+            text => text
+                .parse::<u16>()
+                .ok()
+                .filter(|code| (200..1000).contains(code))
+                .ok_or(Failure::BadParameter),
+        };
+
+        // This one has no effect, but must be valid.
+        code(&params.performancestandbycode, 200)?;
+        let sealed = code(&params.sealedcode, 503)?;
+        Ok(Self {
+            uninitialized: code(&params.uninitcode, 501)?,
+            sealed,
+            damaged: code(&params.damagedcode, sealed)?,
+            audit_unhealthy: code(&params.auditunhealthycode, sealed)?,
+            standby: code(&params.standbycode, 429)?,
+            active: code(&params.activecode, 200)?,
+            removed: code(&params.removedcode, 530)?,
+            ha_unhealthy: code(&params.haunhealthycode, 474)?,
+            seal_unhealthy: match params.sealunhealthycode.as_str() {
+                "" => None,
+                text => Some(code(text, 200)?),
+            },
+            dr_secondary: code(&params.drsecondarycode, 472)?,
+        })
+    }
+}
+
+/// The `replication_performance_mode` of `sys/health`.
+fn performance_mode_name(status: &SealStatus) -> &'static str {
+    if status.initialized && !status.sealed {
+        "disabled"
+    } else {
+        "unknown"
+    }
+}
+
+/// The `replication_dr_mode` of `sys/health`.
+fn dr_mode_name(status: &SealStatus, dr_mode: Option<DrMode>) -> &'static str {
+    match dr_mode {
+        Some(DrMode::Primary) if !status.sealed => "primary",
+        Some(DrMode::Secondary) if !status.sealed => "secondary",
+        Some(_) => performance_mode_name(status),
+        None => "unknown",
+    }
+}
+
+/// `sys/health`: the status code reports the node's state, and the body has the same form for every status.
 async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Response, Failure> {
-    let (node, health) = (&cx.engine.node, cx.engine.node.health());
+    let node = &cx.engine.node;
+    let health = node.health();
     let status = node.seal_status();
     let standby = !matches!(node.role(), NodeRole::Leader) || status.sealed || !status.initialized;
-    let code = |text: &str, default: u16| match text {
-        "" => Ok(default),
-        // Below 200 is not an answer but a promise of one.
-        text => text
-            .parse::<u16>()
-            .ok()
-            .filter(|code| (200..1000).contains(code))
-            .ok_or(Failure::BadParameter),
-    };
-    // All are read, so that a mistake in any of them shows at once.
-    let uninitialized = code(&params.uninitcode, 501)?;
-    let sealed = code(&params.sealedcode, 503)?;
-    let damaged = code(&params.damagedcode, sealed)?;
-    let audit_unhealthy = code(&params.auditunhealthycode, sealed)?;
-    let standby_code = code(&params.standbycode, 429)?;
-    let active = code(&params.activecode, 200)?;
-    let removed = code(&params.removedcode, 530)?;
-    let ha_unhealthy = code(&params.haunhealthycode, 474)?;
-    let seal_unhealthy = match params.sealunhealthycode.as_str() {
-        "" => None,
-        params => Some(code(params, 200)?),
-    };
+    let codes = HealthCodes::parse(&params)?;
+
     let seal_fails = || {
         health
             .unseal_trial()
             .is_some_and(|trial| trial.why.is_some())
     };
     let has_failed_proof = health.has_failed_seal_proof();
-    let seal_unhealthy = if has_failed_proof {
-        seal_unhealthy.or(Some(sealed))
-    } else {
-        seal_unhealthy.filter(|_| seal_fails())
+    let seal_unhealthy = match codes.seal_unhealthy {
+        Some(code) if has_failed_proof || seal_fails() => Some(code),
+        None if has_failed_proof => Some(codes.sealed),
+        Some(_) | None => None,
     };
-    let dr_secondary = code(&params.drsecondarycode, 472)?;
-    code(&params.performancestandbycode, 200)?;
     let dr_mode = node
         .core()
         .map(|core| core.storage().barrier().dr_role().mode);
@@ -519,44 +581,35 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
     let is_damaged = health.storage_damage().is_some();
     let is_audit_failing =
         !status.sealed && node.core().is_some_and(|core| core.audit().is_failing());
+
     let code = match (status.initialized, status.sealed) {
-        (false, _) => uninitialized,
-        (true, _) if status.removed_from_cluster => removed,
-        (true, true) => sealed,
-        // Whatever `standbyok` says: the node will be gone in a moment.
-        (true, false) if health.is_leaving() => sealed,
-        // The same: a load balancer would send it requests that it can only hold and then refuse.
-        (true, false) if has_no_leader => ha_unhealthy,
-        (true, false) if is_damaged => damaged,
-        // An orchestrator would stop the next old node, and with it the cluster.
-        (true, false) if awaits_promotion => ha_unhealthy,
+        (false, _) => codes.uninitialized,
+        (true, _) if status.removed_from_cluster => codes.removed,
+        (true, true) => codes.sealed,
+        // Regardless of `standbyok`, because the node is about to stop.
+        (true, false) if health.is_leaving() => codes.sealed,
+        // Regardless of `standbyok`, because a load balancer would send it requests that it can only hold and then reject.
+        (true, false) if has_no_leader => codes.ha_unhealthy,
+        (true, false) if is_damaged => codes.damaged,
+        // Otherwise an orchestrator would stop the next old node, and with it the cluster.
+        (true, false) if awaits_promotion => codes.ha_unhealthy,
         (true, false) => match seal_unhealthy {
             Some(code) => code,
-            None if dr_mode == Some(DrMode::Secondary) => dr_secondary,
+            None if dr_mode == Some(DrMode::Secondary) => codes.dr_secondary,
             // Not on a DR secondary: it gets no clients anyway, and its operators must reach it to learn what blocks a promotion.
-            None if is_audit_failing => audit_unhealthy,
-            None if standby && !standby_ok => standby_code,
-            None => active,
+            None if is_audit_failing => codes.audit_unhealthy,
+            None if standby && !standby_ok => codes.standby,
+            None => codes.active,
         },
     };
-    let replication = if status.initialized && !status.sealed {
-        "disabled"
-    } else {
-        "unknown"
-    };
-    let dr_mode = match dr_mode {
-        Some(DrMode::Primary) if !status.sealed => "primary",
-        Some(DrMode::Secondary) if !status.sealed => "secondary",
-        Some(_) => replication,
-        None => "unknown",
-    };
+
     let mut body = to_json_object(&json!({
         "initialized": status.initialized,
         "sealed": status.sealed,
         "standby": standby,
         "performance_standby": false,
-        "replication_performance_mode": replication,
-        "replication_dr_mode": dr_mode,
+        "replication_performance_mode": performance_mode_name(&status),
+        "replication_dr_mode": dr_mode_name(&status, dr_mode),
         "server_time_utc": node.now_ms() / 1000,
         "version": VERSION,
         "enterprise": false,
@@ -586,6 +639,7 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
         body.insert("cluster_name".to_owned(), name.into());
         body.insert("cluster_id".to_owned(), id.into());
     }
+
     Ok(Response {
         data: Some(to_json_bytes(&body)?),
         envelope: Envelope::None,
@@ -679,7 +733,7 @@ struct KeyStatusResponse {
 
 async fn read_key_status(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     let barrier = cx.engine.core()?.storage().barrier();
-    // It may just have been rotated.
+    // The key may just have been rotated.
     barrier.catch_up().await?;
     let status = barrier.status();
     Ok(Response {

@@ -21,15 +21,14 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 /// Fails with the reason if the cluster cannot use `mode`.
 pub(in crate::sys) fn check_mode(storage: &Storage, mode: SealWrapMode) -> Result<(), Failure> {
     Feature::DirectSealWrap.require(storage.feature_level())?;
-    match storage
-        .direct_unsupported_reason()
-        .filter(|_| !mode.is_envelope())
+    if let Some(reason) = storage.direct_unsupported_reason()
+        && !mode.is_envelope()
     {
-        Some(reason) => Err(Failure::BadRequest(format!(
+        return Err(Failure::BadRequest(format!(
             "direct seal wrap is not possible: {reason}"
-        ))),
-        None => Ok(()),
+        )));
     }
+    Ok(())
 }
 
 async fn read_config(cx: SysContext<'_>, (): ()) -> Result<Data<SealWrapConfig>, Failure> {

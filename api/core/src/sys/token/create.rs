@@ -81,6 +81,7 @@ impl CreateTokenRequest {
         if let Some((key, value)) = text("meta").and_then(|pair| pair.split_once('=')) {
             self.meta = Some(StringMap::from([(key.to_owned(), value.to_owned())]));
         }
+
         for (name, seconds) in [
             ("ttl", self.ttl),
             ("lease", self.lease),
@@ -104,7 +105,8 @@ pub(super) async fn create_token(
     cx: SysContext<'_>,
     params: CreateTokenRequest,
 ) -> Result<Response, Failure> {
-    let (sys, parent) = (cx.engine, cx.engine.caller()?);
+    let sys = cx.engine;
+    let parent = sys.caller()?;
     // Only the path names the role: policies do not see one in the body.
     let role_name = cx.request.path.strip_prefix("create/").unwrap_or_default();
     let role = match role_name {
@@ -115,6 +117,7 @@ pub(super) async fn create_token(
         },
     };
     let path = ["auth/token/", cx.request.path].concat();
+
     let builder = TokenBuilder {
         cx,
         params: params.with_vault_parsing(cx.request.fields)?,
@@ -132,7 +135,7 @@ pub(super) async fn create_token(
     let (mut entry, mut warnings) = builder.build_entry(&path, role_name)?;
     entry.entity_id = builder.resolve_entity_id().await?;
     let identity_policies = identity_policies(sys, &entry.entity_id).await?;
-    // Their `deny` rules would not apply. Vault refuses every request of such a token.
+    // The entity's `deny` rules would not apply to a root token. Vault rejects every request of such a token.
     if entry.is_root() && !identity_policies.is_empty() {
         return Err(Failure::bad_request(
             "root tokens cannot belong to an entity that has policies",
@@ -145,6 +148,7 @@ pub(super) async fn create_token(
         require_token_unchanged(&parent.cached_token, &mut batch);
         ensure_parent_marker(storage, &parent.cached_token.id, &mut batch).await?;
     }
+
     let custom_id = builder.custom_id()?;
     if let Some(token) = custom_id
         && !is_id_available(storage, &salted_id(storage.barrier(), token), &mut batch).await?
@@ -154,6 +158,7 @@ pub(super) async fn create_token(
         ));
     }
     let issued = issue(storage, entry, custom_id, &mut batch)?;
+
     for name in &issued.entry.policies {
         if sys
             .core()?
@@ -164,6 +169,7 @@ pub(super) async fn create_token(
             warnings.push(format!("Policy {name:?} does not exist"));
         }
     }
+
     sys.commit_with_response(batch);
     let auth = encode_auth(&issued.entry, &issued.token, &identity_policies)?;
     sys.set_issued_token(issued);
@@ -174,20 +180,21 @@ pub(super) async fn create_token(
     })
 }
 
-/// Everything that decides what a new token is like.
+/// The inputs that determine a new token's properties.
 struct TokenBuilder<'a> {
     cx: SysContext<'a>,
     params: CreateTokenRequest,
     parent: &'a AuthenticatedCaller,
     role: Option<TokenRole>,
     is_sudo: bool,
-    /// There the names of the parent's policies and its entity mean something else, or nothing.
+    /// Whether the token is created in a namespace below the parent's. There, the parent's policy names and entity mean something else, or nothing.
     is_in_child_namespace: bool,
 }
 
 impl TokenBuilder<'_> {
     fn check_permissions(&self) -> Result<(), Failure> {
-        let (params, parent) = (&self.params, &self.parent.cached_token.entry);
+        let params = &self.params;
+        let parent = &self.parent.cached_token.entry;
         if parent.is_batch {
             return Err(Failure::bad_request(
                 "batch tokens cannot create more tokens",
@@ -198,6 +205,7 @@ impl TokenBuilder<'_> {
                 "restricted use token cannot generate child tokens",
             ));
         }
+
         let needs_sudo = [
             (!params.id.reveal().is_empty(), "specify token id"),
             (
@@ -224,8 +232,12 @@ impl TokenBuilder<'_> {
         path: &str,
         role_name: &str,
     ) -> Result<(TokenEntry, Vec<String>), Failure> {
-        let (params, role, parent) = (&self.params, self.role.as_ref(), &self.parent.cached_token);
-        let (namespace, now_ms) = (&self.cx.engine.namespace, self.cx.request.now_ms);
+        let params = &self.params;
+        let role = self.role.as_ref();
+        let parent = &self.parent.cached_token;
+        let namespace = &self.cx.engine.namespace;
+        let now_ms = self.cx.request.now_ms;
+
         let num_uses = u64::try_from(params.num_uses)
             .map_err(|_| Failure::bad_request("number of uses cannot be negative"))?;
         let path = match role.map_or("", |role| role.path_suffix.as_str()) {
@@ -244,6 +256,7 @@ impl TokenBuilder<'_> {
             role: role_name.to_owned(),
             ..TokenEntry::default()
         };
+
         if !self.is_orphan() {
             entry.parent = parent.id.to_string();
         }
@@ -252,6 +265,7 @@ impl TokenBuilder<'_> {
             None if self.is_orphan() => Vec::new(),
             None => parent.entry.bound_cidrs.clone(),
         };
+
         if entry.is_root() {
             self.check_root(&entry)?;
         }
@@ -269,9 +283,10 @@ impl TokenBuilder<'_> {
         }
     }
 
-    /// Refuses a batch token that is to have what only a stored token can.
+    /// Whether to create a batch token. Fails if it would need a feature that only a stored token has.
     fn is_batch(&self) -> Result<bool, Failure> {
-        let (params, role) = (&self.params, self.role.as_ref());
+        let params = &self.params;
+        let role = self.role.as_ref();
         let role_type = role.map_or("", |role| role.token_type.as_str());
         let is_batch = match (role_type, params.r#type.as_str()) {
             ("service", _) => false,
@@ -279,6 +294,7 @@ impl TokenBuilder<'_> {
             (_, "service" | "") => false,
             _ => return Err(Failure::bad_request("invalid 'token_type' value")),
         };
+
         let service_only = [
             ("explicit_max_ttl", params.explicit_max_ttl.0 > 0),
             (
@@ -297,7 +313,8 @@ impl TokenBuilder<'_> {
     }
 
     fn resolve_policies(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
-        let (params, role) = (&self.params, self.role.as_ref());
+        let params = &self.params;
+        let role = self.role.as_ref();
         let parent_policies = &self.parent.cached_token.entry.policies;
         let with_default =
             !params.no_default_policy && !role.is_some_and(|role| role.token_no_default_policy);
@@ -306,6 +323,7 @@ impl TokenBuilder<'_> {
         } else {
             parent_policies
         };
+
         let mut granted = match role {
             Some(role) if role.limits_policies() => {
                 role.resolve_policies(&params.policies, inherited, with_default, feature_level)?
@@ -329,7 +347,8 @@ impl TokenBuilder<'_> {
                 granted
             }
         };
-        // The request's flag removes `default` in any case, the role's unless it is named.
+
+        // The request's flag always removes `default`. The role's flag removes it unless the request or the role names it.
         let allowed = role.map_or(&[][..], |role| &role.allowed_policies);
         let is_named = has_default(&params.policies) || has_default(allowed);
         if params.no_default_policy || !(with_default || is_named) {
@@ -353,17 +372,19 @@ impl TokenBuilder<'_> {
 
     /// Sets the TTL and what governs renewals. Returns a warning if the TTL was capped.
     fn set_lifetime(&self, entry: &mut TokenEntry) -> Result<Option<String>, Failure> {
-        let (params, role) = (&self.params, self.role.as_ref());
+        let params = &self.params;
+        let role = self.role.as_ref();
         let role_max = role.map_or(0, |role| role.token_explicit_max_ttl.0);
         let role_period = role.map_or(0, |role| role.token_period.0);
         let mut max_ttl = 0;
         if entry.is_batch {
-            // It is never renewed, so both only limit its one TTL.
+            // A batch token is never renewed, so both settings only limit its single TTL.
             max_ttl = lesser_limit(role_max, role_period);
         } else {
             entry.explicit_max_ttl = lesser_limit(params.explicit_max_ttl.0, role_max);
             entry.period = lesser_limit(params.period.0, role_period);
         }
+
         let (ttl, warning) = if entry.is_root() && params.ttl.0 == 0 && entry.period == 0 {
             (entry.explicit_max_ttl, None)
         } else {
@@ -383,6 +404,7 @@ impl TokenBuilder<'_> {
                 "expiring root tokens cannot create non-expiring root tokens",
             ));
         }
+
         entry.creation_ttl = ttl;
         entry.set_ttl(ttl, entry.issued_ms);
         entry.renewable = ttl > 0
@@ -392,7 +414,7 @@ impl TokenBuilder<'_> {
         Ok(warning)
     }
 
-    /// Creates the entity of `entity_alias` if there is none.
+    /// The ID of the new token's entity. Creates the entity of `entity_alias` if there is none.
     async fn resolve_entity_id(&self) -> Result<String, Failure> {
         let alias = self.params.entity_alias.as_str();
         match &self.role {
@@ -471,7 +493,7 @@ fn display_name(requested: &str) -> String {
     name.trim_end_matches('-').to_owned()
 }
 
-/// What is written is written only if the token is as it was.
+/// Makes `batch` conditional on the token's entry being unchanged.
 pub(super) fn require_token_unchanged(cached_token: &CachedToken, batch: &mut Batch) {
     if let Some(key) = &cached_token.stored_key {
         batch.check_stored(key.to_vec(), Precondition::ModIndex(cached_token.mod_index));

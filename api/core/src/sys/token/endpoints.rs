@@ -1,6 +1,6 @@
-//! `auth/token/…`: tokens made by tokens, looked up, renewed and ended.
+//! `auth/token/…`: the endpoints that create, look up, renew and revoke tokens.
 //!
-//! Source: answers as recorded from the real server.
+//! Source: responses recorded from the reference server.
 
 use std::sync::{Arc, LazyLock};
 
@@ -22,9 +22,8 @@ use crate::{
     state::{
         leases::RevocationClock,
         token::{
-            AuthenticatedCaller, StoredToken, TokenEntry, encode_auth, format_timestamp,
-            id_for_accessor, is_live, list_accessors, may_have_children, read as read_entry,
-            replace, revoke,
+            self, AuthenticatedCaller, StoredToken, TokenEntry, encode_auth, format_timestamp,
+            id_for_accessor, is_live, list_accessors, may_have_children, replace, revoke,
         },
     },
     storage::Batch,
@@ -122,7 +121,7 @@ pub(crate) struct TokenLookupResponse {
     r#type: &'static str,
 }
 
-/// `token` is empty for who knows its accessor only.
+/// Builds the lookup response for a token. `token` is empty in a lookup by accessor.
 pub(crate) fn describe_token(
     entry: &TokenEntry,
     token: &str,
@@ -145,7 +144,11 @@ pub(crate) fn describe_token(
         explicit_max_ttl: entry.explicit_max_ttl,
         id: token.to_owned().into(),
         identity_policies: identity_policies.to_vec(),
-        issue_time: format_timestamp(entry.issued_ms).filter(|_| expires),
+        issue_time: if expires {
+            format_timestamp(entry.issued_ms)
+        } else {
+            None
+        },
         last_renewal: format_timestamp(entry.renewed_ms),
         last_renewal_time: Some(entry.renewed_ms / 1000).filter(|time| *time > 0),
         meta: Some(entry.metadata.clone()).filter(|metadata| !metadata.is_empty()),
@@ -155,7 +158,7 @@ pub(crate) fn describe_token(
         path: entry.namespace.local_path(&entry.path).to_owned(),
         period: Some(entry.period).filter(|period| *period > 0),
         policies: entry.policies.clone(),
-        renewable: Some(entry.renewable).filter(|_| expires),
+        renewable: expires.then_some(entry.renewable),
         role: Some(entry.role.clone()).filter(|role| !role.is_empty()),
         ttl: entry.ttl_left(now_ms),
         r#type: if entry.is_batch { "batch" } else { "service" },
@@ -186,7 +189,7 @@ fn describe_caller_token(cx: Cx<'_, Sys>) -> Result<Data<TokenLookupResponse>, F
     let token = cx.engine.token.as_ref().map_or("", |token| token.as_str());
     let entry = &caller.cached_token.entry;
     let mut response = describe_token(entry, token, policies, cx.request.now_ms);
-    // Looking was a use. 0 would be any number of them, so that the last one is told by what clients know for it.
+    // This lookup counts as a use. 0 means unlimited, so the last use is reported as -1, which clients know.
     response.num_uses = match response.num_uses {
         0 => 0,
         1 => -1,
@@ -227,7 +230,7 @@ async fn lookup(
     }
 }
 
-/// The token that an accessor stands for, valid or not.
+/// The ID and entry of the token with this accessor, whether or not it is valid.
 async fn find_by_accessor(
     cx: Cx<'_, Sys>,
     accessor: &str,
@@ -240,12 +243,12 @@ async fn find_by_accessor(
     let Some(id) = id_for_accessor(storage, &cx.engine.namespace, accessor).await? else {
         return Ok(None);
     };
-    Ok(read_entry(storage, &id)
+    Ok(token::read(storage, &id)
         .await?
         .map(|stored_token| (id, stored_token)))
 }
 
-/// The same if it is valid, and the policies that it has because of whose it is.
+/// Like [`find_by_accessor`], but fails unless the token is valid, and also returns its identity policies.
 async fn require_valid_by_accessor(
     cx: Cx<'_, Sys>,
     accessor: &str,
@@ -286,7 +289,8 @@ async fn renew_self(
     cx: Cx<'_, Sys>,
     TokenOperationRequest { increment, .. }: TokenOperationRequest,
 ) -> Result<Response, Failure> {
-    let (sys, caller) = (cx.engine, cx.engine.caller()?);
+    let sys = cx.engine;
+    let caller = sys.caller()?;
     let token = sys.token.as_ref().map_or("", |token| token.as_str());
     renew_for_holder(cx, caller, token, increment).await
 }
@@ -332,7 +336,7 @@ async fn renew_for_holder(
     commit_renewal(cx, id_and_entry, token, increment, batch).await
 }
 
-/// Gives the token more time, by what its role or auth method says today. `batch` makes sure that its entry is still this one.
+/// Renews the token according to the current settings of its role or auth method. `batch` contains the check that its entry is unchanged.
 async fn commit_renewal(
     cx: Cx<'_, Sys>,
     (id, old): (&str, &TokenEntry),
@@ -342,19 +346,21 @@ async fn commit_renewal(
 ) -> Result<Response, Failure> {
     let (entry, warning) = cx.engine.renewed_entry(cx, old, increment).await?;
     let storage = cx.engine.core()?.storage();
-    // Those below it end with it, sooner than they thought.
+    // Child tokens expire with their parent, so a shorter TTL invalidates their cached policies.
     if entry.expires_ms < old.expires_ms && may_have_children(storage, id, &mut batch).await? {
         cx.engine.mark_policies_changed();
     }
     replace(storage.barrier(), id, old, &entry, &mut batch)?;
     cx.engine.commit_with_response(batch);
     cx.engine.set_updated_token(id, &entry);
+
     // The renewal may have changed the entity's groups.
     let effective_policies = cx
         .engine
         .core()?
-        .load_effective_policies(&entry, cx.request.now_ms);
-    let effective_policies = effective_policies.await?.ok_or(Failure::Denied)?;
+        .load_effective_policies(&entry, cx.request.now_ms)
+        .await?
+        .ok_or(Failure::Denied)?;
     Ok(Response {
         auth: Some(encode_auth(
             &entry,
@@ -367,7 +373,7 @@ async fn commit_renewal(
 }
 
 impl Sys {
-    /// The entry of a token that gets more time, and what was cut off.
+    /// Returns a token's entry after a renewal, and a warning if its TTL was capped.
     pub(crate) async fn renewed_entry(
         &self,
         cx: Cx<'_, Sys>,
@@ -381,6 +387,7 @@ impl Sys {
         if entry.expires_ms == 0 || !entry.renewable {
             return Err(Failure::bad_request("lease is not renewable"));
         }
+
         let mut entry = entry.clone();
         let core = self.core()?;
         let mut requested = TtlCalculation {
@@ -393,6 +400,7 @@ impl Sys {
             longest: cx.request.mount.max_lease_ttl,
             age: now_ms.saturating_sub(entry.issued_ms) / 1000,
         };
+
         if !entry.role.is_empty() {
             let Some(role) = cx.engine.token_role::<TokenRole>(&entry.role).await? else {
                 return Err(Failure::BadRequest(format!(
@@ -406,6 +414,7 @@ impl Sys {
             requested.period = role.token_period.0;
             entry.period = role.token_period.0;
         }
+
         if let Some((settings, lifetime, writes)) =
             core.renew_with_auth_method(&entry, cx.request).await?
         {
@@ -423,6 +432,7 @@ impl Sys {
             entry.max_ttl = settings.max_ttl.0;
             entry.period = settings.period.0;
         }
+
         let (ttl, warning) = requested.ttl()?;
         entry.set_ttl(ttl, now_ms);
         entry.renewed_ms = now_ms;
@@ -447,7 +457,7 @@ async fn revoke_self(cx: Cx<'_, Sys>, (): ()) -> Result<Response, Failure> {
     revoke_token(cx, &cached_token.id, &cached_token.entry).await
 }
 
-/// It is no error if there is no such token: it shall not be valid, and is not.
+/// Succeeds if there is no such token, because the goal that it is not valid is already met.
 async fn revoke_by_id(
     cx: Cx<'_, Sys>,
     TokenOperationRequest { token, .. }: TokenOperationRequest,
@@ -471,7 +481,7 @@ async fn revoke_accessor(
     }
 }
 
-/// First the children lose their parent, in steps; a cut in between leaves some of them orphans, and the same request goes on.
+/// Orphans the children in batches, and then revokes the token. An interruption leaves some of them orphans, and a retry continues.
 async fn revoke_orphan(
     cx: Cx<'_, Sys>,
     TokenOperationRequest { token, .. }: TokenOperationRequest,
@@ -479,7 +489,9 @@ async fn revoke_orphan(
     if token.reveal().is_empty() {
         return Err(Failure::bad_request("missing token ID"));
     }
-    let (sys, core) = (cx.engine, cx.engine.core()?);
+
+    let sys = cx.engine;
+    let core = sys.core()?;
     let storage = core.storage();
     let parent = sys.token(token.reveal()).await?;
     let parent = parent.ok_or_else(orphan::not_found)?;
@@ -487,12 +499,12 @@ async fn revoke_orphan(
     if !is_live(storage, &parent.entry, cx.request.now_ms).await? {
         return Err(orphan::not_found());
     }
-    let (id, clock) = (
-        Arc::clone(&parent.id),
-        RevocationClock::new(cx.request.now_ms, None),
-    );
+
+    let id = Arc::clone(&parent.id);
+    let clock = RevocationClock::new(cx.request.now_ms, None);
     if orphan::has_many_children(storage, &id).await? {
-        let (owned_core, request_id) = (Arc::clone(core), sys.request_id.clone());
+        let owned_core = Arc::clone(core);
+        let request_id = sys.request_id.clone();
         let target = format!("token {id}");
         let work = async move {
             orphan::orphan_children(owned_core.storage(), &id, &request_id, clock).await?;
@@ -501,8 +513,9 @@ async fn revoke_orphan(
         bulk::run_to_completion(core, target, work).await?;
         return Ok(Response::default());
     }
-    let release = orphan::orphan_children(storage, &id, &sys.request_id, clock);
-    Box::pin(release).await?;
+
+    let orphaning = orphan::orphan_children(storage, &id, &sys.request_id, clock);
+    Box::pin(orphaning).await?;
     revoke_token(cx, &parent.id, &parent.entry).await
 }
 

@@ -1,4 +1,4 @@
-//! What token creation and renewal need of auth methods and the identity store.
+//! The calls to auth methods and the identity store that token creation and renewal need.
 
 use std::time::{Duration, Instant};
 
@@ -23,8 +23,7 @@ use crate::{
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Core {
-    /// What the auth method says today about a token that it has granted, and how long its mount lets tokens live, and what it
-    /// wants written with the renewal. `None`: the token was made by a token.
+    /// Asks the auth method that issued a token to renew it. Returns the method's current token settings, the lifetime limits of its mount, and its writes to commit with the renewal. Returns `None` if the token was created by another token.
     pub(crate) async fn renew_with_auth_method(
         &self,
         entry: &TokenEntry,
@@ -40,14 +39,18 @@ impl Core {
             ));
         };
         mount.check_supported()?;
-        let Some(table) = mount.engine().filter(|_| mount.is_auth()) else {
-            return Ok(None);
+        let table = match mount.engine() {
+            Some(table) if mount.is_auth() => table,
+            Some(_) | None => return Ok(None),
         };
+
         let rows = MountRows::new(self.storage(), mount);
         let store = Transaction::new(&rows);
-        let internal = entry.internal.iter();
-        let internal = internal.map(|(name, value)| (name.clone(), value.clone().into()));
-        let internal = RequestFields::from(serde_json::Map::from_iter(internal));
+        let internal_fields = entry
+            .internal
+            .iter()
+            .map(|(name, value)| (name.clone(), value.clone().into()));
+        let internal = RequestFields::from(serde_json::Map::from_iter(internal_fields));
         let request = Request {
             mount: mount.to_engine_view(),
             // Not the request's namespace: only a mount of the root namespace may use the machine's credentials.
@@ -60,11 +63,13 @@ impl Core {
             store: &store,
             request: &request,
         };
+
         let (settings, groups) = match table.renew_token_with_groups(cx, &internal).await? {
             Some(renewed) => (Some(renewed.settings), renewed.group_aliases),
             None => (None, None),
         };
         self.refresh_groups(&mounts, mount, entry, groups).await?;
+
         let settings = settings.transpose()?;
         let settings = settings.unwrap_or_else(|| TokenSettings {
             ttl: strongroom_kit::Seconds(entry.ttl),
@@ -73,11 +78,15 @@ impl Core {
             ..TokenSettings::default()
         });
         let changes = store.finish();
-        let writes = (!changes.writes.is_empty()).then(|| to_batch(&rows, changes));
+        let writes = if changes.writes.is_empty() {
+            None
+        } else {
+            Some(to_batch(&rows, changes))
+        };
         Ok(Some((settings, mount.lifetime(), writes)))
     }
 
-    /// Updates the external groups of the token's entity. Committed by itself, because it holds also if the renewal is refused.
+    /// Updates the external groups of the token's entity. Commits separately, because the update applies even if the renewal is rejected.
     async fn refresh_groups(
         &self,
         mounts: &MountTable,
@@ -85,10 +94,13 @@ impl Core {
         entry: &TokenEntry,
         group_aliases: Option<Vec<String>>,
     ) -> Result<(), ApiError> {
-        let identities = mounts.in_namespace(&mount.namespace).get("identity/");
-        let Some(identities) = identities.filter(|_| !entry.entity_id.is_empty()) else {
+        if entry.entity_id.is_empty() {
+            return Ok(());
+        }
+        let Some(identities) = mounts.in_namespace(&mount.namespace).get("identity/") else {
             return Ok(());
         };
+
         let rows = MountRows::new(self.storage(), identities);
         let store = Transaction::new(&rows);
         let at_login = entry.group_aliases.as_slice();
@@ -104,7 +116,7 @@ impl Core {
         Ok(())
     }
 
-    /// The entity that `alias` of the mount with this accessor belongs to, made if there is none.
+    /// The entity of `alias` in the mount with this accessor, and the batch that creates it if there is none.
     pub(crate) async fn resolve_alias_entity(
         &self,
         namespace: &Namespace,
@@ -113,12 +125,13 @@ impl Core {
         now_ms: u64,
     ) -> Result<(String, Batch), ApiError> {
         let mounts = self.mounts().current(self.storage()).await?;
-        let resolved = mounts.in_namespace(namespace).get("identity/");
-        let identities = resolved.ok_or(ApiError::Internal(
+        let identities = mounts.in_namespace(namespace).get("identity/");
+        let identities = identities.ok_or(ApiError::Internal(
             "the identity mount is missing".to_owned(),
         ))?;
         let rows = MountRows::new(self.storage(), identities);
         let store = Transaction::new(&rows);
+
         let alias = strongroom_kit::LoginAlias {
             name: alias.to_owned(),
             ..strongroom_kit::LoginAlias::default()
@@ -134,7 +147,7 @@ impl Core {
 }
 
 impl Sys {
-    /// The entity behind a name that a token role allows.
+    /// The entity of an alias that a token role allows. If there is none, it is created when the request commits.
     pub(crate) async fn resolve_alias_entity(
         &self,
         alias: &str,

@@ -12,9 +12,9 @@ use crate::{
     storage::{Batch, FolderCursor, Storage},
 };
 
-/// Children that are changed by one command.
+/// The maximum number of children that one command changes.
 const CHILDREN_PER_COMMAND: usize = 200;
-/// Commands in a row that may conflict with renewals or uses of the tokens.
+/// How many consecutive commands may conflict with renewals or uses of the tokens.
 const MAX_CONFLICTS: usize = 100;
 
 pub(super) fn not_found() -> Failure {
@@ -23,7 +23,8 @@ pub(super) fn not_found() -> Failure {
 
 /// Whether the children of the token `id` need more than one command.
 pub(super) async fn has_many_children(storage: &Storage, id: &str) -> Result<bool, Failure> {
-    let (children, mut cursor) = (format!("{CHILDREN_FOLDER}/{id}"), FolderCursor::default());
+    let children = format!("{CHILDREN_FOLDER}/{id}");
+    let mut cursor = FolderCursor::default();
     let keys = cursor
         .next_keys(storage, &children, CHILDREN_PER_COMMAND + 1)
         .await?;
@@ -37,18 +38,23 @@ pub(super) async fn orphan_children(
     request_id: &RequestId,
     clock: RevocationClock,
 ) -> Result<(), Failure> {
-    let (children, mut cursor) = (format!("{CHILDREN_FOLDER}/{id}"), FolderCursor::default());
-    let (mut limit, mut conflicts) = (CHILDREN_PER_COMMAND, 0);
+    let children = format!("{CHILDREN_FOLDER}/{id}");
+    let mut cursor = FolderCursor::default();
+    let mut limit = CHILDREN_PER_COMMAND;
+    let mut conflicts = 0;
+
     while conflicts < MAX_CONFLICTS {
         let page = cursor.remaining_names(storage, &children, limit).await?;
         if page.is_empty() {
             return Ok(());
         }
-        // If it has expired or was revoked meanwhile, the remaining children must stay invalid.
+
+        // If the parent has expired or was revoked meanwhile, the remaining children must stay invalid.
         let parent = read(storage, id).await?.ok_or_else(not_found)?;
         if !is_live(storage, &parent.entry, clock.now_ms()).await? {
             return Err(not_found());
         }
+
         let mut batch = Batch::default();
         for child in page {
             batch.delete(format!("{children}/{child}"));
@@ -61,12 +67,18 @@ pub(super) async fn orphan_children(
                 put(storage.barrier(), &child, &stored_token.entry, &mut batch)?;
             }
         }
-        // The cursor returns to the children of a command that conflicts, and a smaller one is less likely to.
-        (limit, conflicts) = if try_commit(storage, batch, request_id, clock).await? {
-            (CHILDREN_PER_COMMAND.min(limit * 2), 0)
-        } else {
-            (limit.div_ceil(2), conflicts + 1)
-        };
+
+        // After a conflict the cursor returns the same children, and a smaller command is less likely to conflict again.
+        match try_commit(storage, batch, request_id, clock).await? {
+            CommitOutcome::Committed => {
+                limit = CHILDREN_PER_COMMAND.min(limit * 2);
+                conflicts = 0;
+            }
+            CommitOutcome::Conflict => {
+                limit = limit.div_ceil(2);
+                conflicts += 1;
+            }
+        }
     }
     Err(Failure::Overtaken)
 }
@@ -86,26 +98,32 @@ pub(super) async fn revoke_parent(
         if revoke(storage, id, &stored_token.entry, &mut batch).await? {
             effective_policies::bump_version(&mut batch);
         }
-        if try_commit(storage, batch, request_id, clock).await? {
+        if try_commit(storage, batch, request_id, clock).await? == CommitOutcome::Committed {
             return Ok(());
         }
     }
     Err(Failure::Overtaken)
 }
 
-/// Returns `false` after a conflict.
+#[derive(PartialEq, Eq)]
+enum CommitOutcome {
+    Committed,
+    Conflict,
+}
+
 async fn try_commit(
     storage: &Storage,
     batch: Batch,
     request_id: &RequestId,
     clock: RevocationClock,
-) -> Result<bool, Failure> {
-    // A repetition reads again, and changes only what is left.
-    let (id, deadline) = (request_id.derive_unique(), clock.deadline());
+) -> Result<CommitOutcome, Failure> {
+    // Each command gets a unique ID: a retry reads again, and changes only what is left.
+    let id = request_id.derive_unique();
+    let deadline = clock.deadline();
     let committed = storage.commit_maintenance(batch, &id, deadline).await;
     match committed.map_err(Failure::from) {
-        Ok(_) => Ok(true),
-        Err(Failure::Overtaken) => Ok(false),
+        Ok(_) => Ok(CommitOutcome::Committed),
+        Err(Failure::Overtaken) => Ok(CommitOutcome::Conflict),
         Err(error) => Err(error),
     }
 }

@@ -1,4 +1,4 @@
-//! Token roles: what tokens made by them must be like.
+//! Token roles: the settings and constraints for the tokens that are created through them.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use crate::{
     sys::Sys,
 };
 
-/// Aliases that Vault still takes.
+/// Deprecated field names that Vault still accepts, each with its current name.
 pub(super) const ALIASES: &[(&str, &str)] = &[
     ("bound_cidrs", "token_bound_cidrs"),
     ("explicit_max_ttl", "token_explicit_max_ttl"),
@@ -92,7 +92,7 @@ impl TokenRole {
             || !normalize_names(&self.disallowed_policies_glob).is_empty()
     }
 
-    /// A list of blank names, which version 0.1.0 could store, counts: it has always allowed nothing.
+    /// Whether the role has an allow list. A list of blank names, which version 0.1.0 could store, counts as one: it has always allowed nothing.
     fn has_allow_list(&self) -> bool {
         !self.allowed_policies.is_empty() || !self.allowed_policies_glob.is_empty()
     }
@@ -106,8 +106,9 @@ impl TokenRole {
         feature_level: u32,
     ) -> Result<Vec<String>, Failure> {
         let is_disallowed = |name: &str| {
-            let (names, globs) = (&self.disallowed_policies, &self.disallowed_policies_glob);
-            // A name finds its policy in any form.
+            let names = &self.disallowed_policies;
+            let globs = &self.disallowed_policies_glob;
+            // Compare loosely, because any case form of a name resolves to its policy.
             let loose = |names: &[String]| -> Vec<String> {
                 normalize_names(names)
                     .iter()
@@ -116,6 +117,7 @@ impl TokenRole {
             };
             matches(&name.loose_case(), &loose(names), &loose(globs))
         };
+
         let with_default = with_default && !is_disallowed(DEFAULT_POLICY);
         let allowed = normalize_policies(&self.allowed_policies, with_default);
         let globs = normalize_policies(&self.allowed_policies_glob, false);
@@ -127,7 +129,9 @@ impl TokenRole {
                 normalize_policies(inherited, with_default)
             };
         }
-        let (allowed_forms, glob_forms) = (both_case_forms(&allowed), both_case_forms(&globs));
+
+        let allowed_forms = both_case_forms(&allowed);
+        let glob_forms = both_case_forms(&globs);
         let is_allowed =
             |name: &str| !self.has_allow_list() || matches(name, &allowed_forms, &glob_forms);
         let forms = granted
@@ -135,16 +139,18 @@ impl TokenRole {
             .map(|name| allowed_form(name, feature_level, is_allowed));
         let Some(granted) = forms.collect::<Option<Vec<_>>>() else {
             let format_list = |names: &[String]| {
-                let format_list: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
-                format!("[{}]", format_list.join(" "))
+                let quoted: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
+                format!("[{}]", quoted.join(" "))
             };
             return Err(Failure::BadRequest(format!(
-                "token policies ({}) must be subset of what the role allows by name ({}) or by glob ({})",
+                "token policies ({}) must be subset of what the role allows by name ({}) or by \
+                 glob ({})",
                 format_list(&granted),
                 format_list(&allowed),
                 format_list(&globs)
             )));
         };
+
         match granted.iter().find(|name| is_disallowed(name)) {
             Some(name) => Err(Failure::BadRequest(format!(
                 "token policy {name:?} is disallowed by this role"
@@ -156,11 +162,11 @@ impl TokenRole {
     /// Whether a token may belong to the entity with this alias.
     pub(super) fn allows_alias(&self, alias: &str) -> bool {
         let globs = normalize_names(self.allowed_entity_aliases.as_deref().unwrap_or_default());
-        let (globs, forms) = (
-            both_case_forms(&globs),
-            [alias.fold_case(), alias.legacy_case()],
-        );
-        forms.iter().any(|alias| matches(alias, &[], &globs))
+        let glob_forms = both_case_forms(&globs);
+        let alias_forms = [alias.fold_case(), alias.legacy_case()];
+        alias_forms
+            .iter()
+            .any(|alias| matches(alias, &[], &glob_forms))
     }
 
     /// Normalizes the lists that a request has sent.
@@ -216,9 +222,11 @@ impl TokenRole {
             }
             other => problems.push(format!("invalid 'token_type' value {other:?}")),
         }
+
         if !self.path_suffix.is_empty() && !is_path_suffix(&self.path_suffix) {
             problems.push(format!(
-                "given role path suffix {:?} is invalid; must match \\w[\\w-.]+\\w and not contain \"..\"",
+                "given role path suffix {:?} is invalid; must match \\w[\\w-.]+\\w and not contain \
+                 \"..\"",
                 self.path_suffix
             ));
         }
@@ -341,9 +349,12 @@ pub(super) async fn write_role(
     let duplicated = ALIASES.iter().filter(|(old, current_name)| {
         cx.request.fields.contains_key(*old) && cx.request.fields.contains_key(*current_name)
     });
-    Ok(duplicated.fold(Response::default(), |response, (old, current_name)| {
-        response.with_warning(format!(
-            "Both '{current_name}' and deprecated '{old}' value supplied, ignoring the deprecated value"
-        ))
-    }))
+    Ok(
+        duplicated.fold(Response::default(), |response, (old, current_name)| {
+            response.with_warning(format!(
+                "Both '{current_name}' and deprecated '{old}' value supplied, \
+             ignoring the deprecated value"
+            ))
+        }),
+    )
 }

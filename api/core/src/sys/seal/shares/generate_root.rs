@@ -1,13 +1,10 @@
-//! `sys/generate-root-token/…` and the older `sys/generate-root/…`: shares make a root token. On a DR secondary, the same steps at
-//! `sys/replication/dr/secondary/generate-operation-token/…` make a DR operation token.
+//! `sys/generate-root-token/…` and the older `sys/generate-root/…`: generates a root token from key shares. On a DR secondary, the same steps at `sys/replication/dr/secondary/generate-operation-token/…` generate a DR operation token.
 //!
-//! In: shares, and a one-time password or an operator's PGP key. Out: a new root token, each byte XORed with the password's, or encrypted by
-//! the key, so that the answer alone is worth nothing.
+//! In: shares, and a one-time password or an operator's PGP key. Out: a new root token, XORed with the password or encrypted with the PGP key, so that the response alone is useless.
 //!
-//! If that is wanted, all other root tokens have ended when the new one is given out, and what was made with them: one of them may be in
-//! wrong hands.
+//! With `revoke_others`, all other root tokens and their child tokens and leases are revoked before the new token is returned, because one of them may be compromised.
 //!
-//! Source: answers as recorded from the real server.
+//! Source: responses recorded from the reference server.
 
 use base64::{
     Engine as _,
@@ -33,14 +30,14 @@ use crate::{
     sys::{Sys, replication},
 };
 
-/// The first answers with an envelope, as clients of OpenBao from 2.6 on use it; the others without.
+/// The path prefixes of these endpoints. The first responds with an envelope, as clients of OpenBao 2.6 and later expect, and the others without one.
 pub(super) const PATHS: &[&str] = &[
     "sys/generate-root-token/",
     "sys/generate-root/",
     "sys/replication/dr/secondary/generate-operation-token/",
 ];
 
-// A share that was found to be wrong would be the first of the next set: not to be carried out again.
+// Submitting a share is not idempotent: if a rejected share were submitted again, it would become the first of the next set.
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Operation::{Delete, Read, Write};
@@ -80,8 +77,8 @@ impl TokenEncoding {
     fn encode_token(&self, token: &str) -> Result<String, Failure> {
         match self {
             Self::Otp(password) => {
-                let encoded = token.bytes().zip(password.bytes());
-                let encoded: Vec<u8> = encoded.map(|(token, password)| token ^ password).collect();
+                let pairs = token.bytes().zip(password.bytes());
+                let encoded: Vec<u8> = pairs.map(|(token, password)| token ^ password).collect();
                 Ok(STANDARD_NO_PAD.encode(encoded))
             }
             Self::Pgp(key) => Ok(BASE64.encode(key.encrypt(token.as_bytes())?)),
@@ -103,7 +100,7 @@ fn operation_name(cx: SysContext<'_>) -> &'static str {
     }
 }
 
-/// As [`super::enter`]; also requires a secondary for a DR operation token.
+/// Like [`super::authorize_on_leader`], and also requires a DR secondary for a DR operation token. Returns whether the caller has a token that allows the request.
 async fn authorize_attempt(cx: SysContext<'_>) -> Result<bool, Failure> {
     let has_token = super::authorize_on_leader(cx).await?;
     let role = cx.engine.core()?.storage().barrier().dr_role();
@@ -167,6 +164,7 @@ async fn start_attempt(
 ) -> Result<Data<RootGenerationResponse>, Failure> {
     let has_token = authorize_attempt(cx).await?;
     let threshold = super::require_share_threshold(cx).await?;
+
     let client_otp = params.otp.reveal();
     let (token_encoding, generated_otp) = if !client_otp.is_empty() {
         if client_otp.len() != TOKEN_LEN {
@@ -182,6 +180,7 @@ async fn start_attempt(
         let key = PgpKey::from_text(&params.pgp_key, cx.request.now_ms).await?;
         (TokenEncoding::Pgp(Box::new(key)), String::new())
     };
+
     let mut state = lock_attempt(cx).await?;
     state.check_may_begin(has_token, operation_name(cx))?;
     let revoke_others = params.revoke_others;
@@ -191,6 +190,7 @@ async fn start_attempt(
         dr_generation: dr_generation(cx)?,
     };
     state.begin(cx, has_token, params);
+
     Ok(Data(RootGenerationResponse {
         otp: generated_otp.into(),
         ..RootGenerationResponse::from_state(&state, threshold)
@@ -218,7 +218,7 @@ async fn start_dr_attempt(
     start_attempt_legacy(cx, params).await
 }
 
-/// Takes a share; with the last one that is needed, makes the token.
+/// Accepts a share. With the last required one, generates the token.
 async fn submit_share(
     cx: SysContext<'_>,
     params: SubmitShareRequest,
@@ -227,12 +227,14 @@ async fn submit_share(
     let threshold = super::share_threshold(cx).await?;
     let mut state = lock_attempt(cx).await?;
     state.check_may_modify(has_token, operation_name(cx))?;
+
     let share = params.decode(threshold)?;
     let attempt = state.attempt_for_nonce(&params.nonce, operation_name(cx))?;
-    // Taken out: should the caller go away meanwhile, they are used up.
+    // `add_share` removes a complete set from the attempt, so the shares are used up even if the caller disconnects.
     let Some(shares) = attempt.collected_shares.add_share(share, threshold) else {
         return Ok(Data(RootGenerationResponse::from_state(&state, threshold)));
     };
+
     let generated = generate_token(cx, &shares, &attempt.params).await;
     let encoded_token = state.record_outcome(cx, shares, generated, operation_name(cx))?;
     let response = RootGenerationResponse {
@@ -329,16 +331,18 @@ impl RootGenerationResponse {
     }
 }
 
-/// Makes and stores the token, and gives it back hidden; `None` if the shares are wrong.
+/// Generates and stores the token, and returns it encoded. Returns `None` if the shares are wrong.
 async fn generate_token(
     cx: SysContext<'_>,
     shares: &[Zeroizing<Vec<u8>>],
     params: &GenerateTokenParams,
 ) -> Result<Option<String>, Failure> {
-    let (sys, core) = (cx.engine, cx.engine.core()?);
+    let sys = cx.engine;
+    let core = sys.core()?;
     if !sys.node.shares().is_recovery_key(shares).await? {
         return Ok(None);
     }
+
     if is_dr(cx) {
         let token = token::generate_token()?;
         let encoded = params.encoding.encode_token(&token)?;
@@ -349,14 +353,16 @@ async fn generate_token(
         tracing::info!("generated a DR operation token from key shares");
         return Ok(Some(encoded));
     }
+
     let storage = core.storage();
     let mut batch = Batch::default();
     let token = token::create_root_token(storage.barrier(), cx.request.now_ms, None, &mut batch)?;
     let encoded = params.encoding.encode_token(&token)?;
-    // An id of its own for each token: under a used one, another token than this would be in the storage.
+    // Each token needs a unique request ID: with a reused one, storage would hold a different token than the one returned.
     let id = sys.request_id.derive_unique();
     storage.commit(batch, &id, sys.deadline).await?;
     tracing::info!("generated a root token from recovery shares");
+
     if params.revoke_others {
         let new_token_id = token::salted_id(storage.barrier(), &token);
         let revoked_count =
@@ -386,26 +392,28 @@ async fn decode_token(
     _: SysContext<'_>,
     params: DecodeTokenRequest,
 ) -> Result<Data<DecodeTokenResponse>, Failure> {
-    let (encoded, password) = (
-        encoding::trimmed(params.encoded_token.reveal()),
-        encoding::trimmed(params.otp.reveal()),
-    );
+    let encoded = encoding::trimmed(params.encoded_token.reveal());
+    let password = encoding::trimmed(params.otp.reveal());
     if encoded.is_empty() || password.is_empty() {
         return Err(Failure::bad_request(
             "provided 'encoded_token' or 'otp' is empty",
         ));
     }
-    // It is issued without padding.
+
+    // The encoded token is issued without base64 padding.
     let encoded = encoded.trim_end_matches('=');
     let padding = "=".repeat(encoded.len().next_multiple_of(4) - encoded.len());
     let xored = encoding::base64(&[encoded, &padding].concat());
     let xored = xored.map_err(|_| Failure::bad_request("error decoding base64'd token"))?;
     if xored.len() != password.len() {
-        let (token, password) = (xored.len(), password.len());
+        let token_len = xored.len();
+        let password_len = password.len();
         return Err(Failure::BadRequest(format!(
-            "error xoring token: length of byte slices is not equivalent: {token} != {password}"
+            "error xoring token: length of byte slices is not equivalent: \
+             {token_len} != {password_len}"
         )));
     }
+
     let bytes = xored.iter().zip(password.bytes());
     let token = String::from_utf8(bytes.map(|(a, b)| a ^ b).collect());
     let token = token

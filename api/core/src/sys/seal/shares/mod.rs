@@ -1,17 +1,15 @@
-//! What operators do together, each with a share of the recovery key: a new root token, new shares, a new root key.
+//! Operations that operators authorize together with shares of the recovery key: generating a root token, replacing the shares, and rotating the root key.
 //!
-//! In: shares, one by one. Out: how many there are, and with the last one what they were given for.
+//! In: shares, one per request. Out: the progress, and with the last share the result of the operation.
 //!
-//! A caller whose token may use an endpoint may do so everywhere. Without one it takes a listener that lets shares suffice, or a lost
-//! root token would be the end.
+//! A caller whose token allows an endpoint may use it on any listener. A caller without a token needs a listener that accepts shares alone. Without that option, a lost root token could never be replaced.
 //!
 //! Invariants
-//! - There is one attempt of each kind at a time, in the memory of the leader. It ends when another node leads.
-//! - Until there are enough shares, nothing tells whether one is right; then, only whether all of them were.
-//! - A caller without a token cannot end or hinder an attempt that was begun with one, unless nothing has come for [`ATTEMPT_PROTECTION_PERIOD`]: its
-//!   token may be gone. (CVE-2026-5807)
-//! - Guessing keys costs the HSM one call a second.
-//! - Shares are wiped with the attempt.
+//! - There is one attempt of each kind at a time, in the leader's memory. It ends when the leader changes.
+//! - Until the threshold is reached, nothing reveals whether a share is correct. After that, only whether all of them were.
+//! - A caller without a token cannot cancel or obstruct an attempt that was started with one (CVE-2026-5807), unless it has been inactive for [`ATTEMPT_PROTECTION_PERIOD`], because its token may no longer exist.
+//! - Guessing keys costs the HSM at most one call per second.
+//! - Shares are zeroized when the attempt is dropped.
 
 pub(in crate::sys) mod generate_root;
 pub(in crate::sys) mod rekey;
@@ -30,25 +28,25 @@ use crate::{
     sys::SysContext,
 };
 
-/// Set by a node on what it sends to the leader: its listener lets shares suffice. Never taken from a client.
+/// Set by a node on a request that it forwards to the leader, if its listener accepts shares without a token. Never accepted from a client.
 static SHARES_SUFFICE_HEADER: HeaderName = HeaderName::from_static("x-strongroom-shares-suffice");
-/// After shares that were not the cluster's, none are tried for so long.
+/// After a set of wrong shares, further shares are rejected for this long.
 const WRONG_SHARES_DELAY: Duration = Duration::from_secs(1);
-/// How long an attempt that was begun with a token is out of reach for those without, after its last share.
+/// How long after its last share an attempt that was started with a token is protected from callers without one.
 const ATTEMPT_PROTECTION_PERIOD: Duration = Duration::from_secs(10 * 60);
-/// Longest wait for the voters' word that this node leads.
+/// The maximum wait for the voters to confirm that this node is the leader.
 const LEADER_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a listener lets shares do without a token.
+/// The operations for which a listener accepts shares without a token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UnauthenticatedShareAccess {
-    /// Make a root token.
+    /// Generating a root token.
     pub for_root_token: bool,
-    /// Replace the shares, or the root key.
+    /// Replacing the shares or the root key.
     pub for_rekey: bool,
 }
 
-/// What shares are given for.
+/// The operation that shares are submitted for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ShareOperation {
     RootToken,
@@ -67,7 +65,7 @@ impl ShareOperation {
         }
     }
 
-    /// The listener's option.
+    /// The name of the listener option that controls unauthenticated access to this operation.
     fn listener_option(self) -> &'static str {
         match self {
             Self::RootToken => "disable_unauthed_generate_root_endpoints",
@@ -76,13 +74,12 @@ impl ShareOperation {
     }
 }
 
-/// Whether `path` is one of the endpoints here.
+/// Whether `path` belongs to one of the endpoints of this module.
 pub(crate) fn is_share_endpoint(path: &str) -> bool {
     ShareOperation::from_path(path).is_some()
 }
 
-/// Whether the listener that a request came through lets shares suffice. `here`: this node's own listener took it, and that is
-/// its setting; the leader is told by a header.
+/// Whether the listener that received a request accepts shares without a token. `listener_setting` is set if it is this node's own listener, and the result is then recorded in a header for the leader. It is `None` for a forwarded request, where that header decides.
 pub(crate) fn resolve_unauthenticated_access(
     path: &str,
     headers: &mut HeaderMap,
@@ -108,15 +105,17 @@ pub(crate) fn resolve_unauthenticated_access(
     is_allowed
 }
 
-/// Makes sure that this node leads, and tells whether the caller has a token that may do this.
+/// Confirms that this node is the leader and that the caller may use the endpoint. Returns whether the caller has a token that allows the request.
 async fn authorize_on_leader(cx: SysContext<'_>) -> Result<bool, Failure> {
-    let (sys, core) = (cx.engine, cx.engine.core()?);
-    // One that has been deposed and does not know yet must not collect shares.
+    let sys = cx.engine;
+    let core = sys.core()?;
+    // A leader that was deposed and does not know it yet must not collect shares.
     let deadline = sys.deadline.min(Instant::now() + LEADER_CONFIRM_TIMEOUT);
     core.storage().linearize(deadline).await?;
     if sys.node.role() != NodeRole::Leader {
         return Err(Failure::NotLeader);
     }
+
     let required = Capabilities::for_operation(cx.request.operation);
     let has_token = cx
         .request
@@ -126,29 +125,32 @@ async fn authorize_on_leader(cx: SysContext<'_>) -> Result<bool, Failure> {
         let path = format!("sys/{}", cx.request.path);
         let option = ShareOperation::from_path(&path).map_or("", ShareOperation::listener_option);
         return Err(Failure::DeniedBecause(format!(
-            "permission denied: this listener does not accept recovery shares without a valid token whose policy allows this request; use such a token, a listener on a loopback address, or one with {option} = false"
+            "permission denied: this listener does not accept recovery shares without a valid \
+             token whose policy allows this request; use such a token, a listener on a loopback \
+             address, or one with {option} = false"
         )));
     }
     Ok(has_token)
 }
 
-/// Shares that are needed; 0: there are none.
+/// The number of required shares, or 0 if the cluster has no shares.
 async fn share_threshold(cx: SysContext<'_>) -> Result<usize, Failure> {
     let sharing = cx.engine.node.shares().sharing().await?;
     Ok(usize::from(sharing.threshold))
 }
 
-/// The same for who wants to give some.
+/// Like [`share_threshold`], but fails if the cluster has no shares.
 async fn require_share_threshold(cx: SysContext<'_>) -> Result<usize, Failure> {
     match share_threshold(cx).await? {
         0 => Err(Failure::bad_request(
-            "this cluster has no recovery shares yet: generate them at sys/rotate/recovery/init, which requires sudo",
+            "this cluster has no recovery shares yet: generate them at sys/rotate/recovery/init, \
+             which requires sudo",
         )),
         threshold => Ok(threshold),
     }
 }
 
-/// Checks how somebody wants a key to be shared, in the real server's words.
+/// Validates a number of shares and a threshold. The error messages are the reference server's.
 pub(super) fn validate_sharing(shares: u32, threshold: u32) -> Result<ShamirConfig, &'static str> {
     let Ok(shares) = u8::try_from(shares) else {
         return Err("shares must be less than 256");
@@ -173,13 +175,13 @@ struct SubmitShareRequest {
 }
 
 impl SubmitShareRequest {
-    /// See [`decode`].
+    /// See [`decode_share`].
     fn decode(&self, threshold: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
         decode_share(self.key.reveal(), threshold)
     }
 }
 
-/// A share as clients send it, if it can be one of those of which `needed` are needed.
+/// Decodes a share from hex or base64, and checks that its length fits a key with this `threshold`.
 pub(super) fn decode_share(text: &str, threshold: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let text = encoding::trimmed(text);
     if text.is_empty() {
@@ -190,7 +192,7 @@ pub(super) fn decode_share(text: &str, threshold: usize) -> Result<Zeroizing<Vec
         .or_else(|_| encoding::base64(text));
     let share =
         decoded.map_err(|_| Failure::bad_request("'key' must be a valid hex or base64 string"))?;
-    // One share of one is the key itself.
+    // With a threshold of one, the share is the key itself.
     let expected_len = RECOVERY_KEY_LEN + usize::from(threshold > 1);
     if share.len() != expected_len {
         let actual_len = share.len();
@@ -201,29 +203,31 @@ pub(super) fn decode_share(text: &str, threshold: usize) -> Result<Zeroizing<Vec
     Ok(share)
 }
 
-impl<Wanted> OperatorAttempt<Wanted> {
+impl<P> OperatorAttempt<P> {
     fn is_protected(&self) -> bool {
         self.is_authenticated && self.last_activity_at.elapsed() < ATTEMPT_PROTECTION_PERIOD
     }
 }
 
-impl<Wanted> AttemptSlotState<Wanted> {
-    /// Refuses callers without a token if the attempt was begun with one. `what` it is, for people.
+impl<P> AttemptSlotState<P> {
+    /// Rejects a caller without a token if the attempt was started with one and is still protected. `operation_name` is used in the error.
     fn check_may_modify(&self, has_token: bool, operation_name: &str) -> Result<(), Failure> {
         match &self.attempt {
             Some(attempt) if attempt.is_protected() && !has_token => {
                 Err(Failure::DeniedBecause(format!(
-                    "permission denied: the {operation_name} in progress was started with a token and requires one; without a token, start a new attempt after ten minutes of inactivity"
+                    "permission denied: the {operation_name} in progress was started with a token \
+                     and requires one; without a token, start a new attempt after ten minutes of \
+                     inactivity"
                 )))
             }
             Some(_) | None => Ok(()),
         }
     }
 
-    /// Whether an attempt can begin now.
+    /// Fails unless a new attempt can start now.
     fn check_may_begin(&self, has_token: bool, operation_name: &str) -> Result<(), Failure> {
         match &self.attempt {
-            // Anybody may have begun that one, or its token may be gone.
+            // The current attempt can be replaced if anyone could have started it, or if its token may no longer exist.
             Some(attempt) if has_token && !attempt.is_authenticated => Ok(()),
             Some(attempt) if attempt.is_authenticated && !attempt.is_protected() => Ok(()),
             Some(_) => Err(Failure::BadRequest(format!(
@@ -233,26 +237,27 @@ impl<Wanted> AttemptSlotState<Wanted> {
         }
     }
 
-    fn begin(&mut self, cx: SysContext<'_>, has_token: bool, params: Wanted) {
+    fn begin(&mut self, cx: SysContext<'_>, has_token: bool, params: P) {
         self.attempt = Some(OperatorAttempt {
             collected_shares: ShareCollection::new(),
             is_authenticated: has_token,
             last_activity_at: Instant::now(),
             params,
         });
-        // Carried out again it would find an attempt in progress.
+        // The request must not be executed again, because it would then find an attempt in progress.
         cx.engine.mark_changed();
     }
 
-    /// The attempt that a share is meant for, if it can be tried now.
+    /// Returns the attempt with this nonce, if it can accept a share now.
     fn attempt_for_nonce(
         &mut self,
         nonce: &str,
         operation_name: &str,
-    ) -> Result<&mut OperatorAttempt<Wanted>, Failure> {
+    ) -> Result<&mut OperatorAttempt<P>, Failure> {
         let Some(attempt) = &mut self.attempt else {
             return Err(Failure::BadRequest(format!(
-                "no {operation_name} in progress: none was started, or the leader has changed; start it again"
+                "no {operation_name} in progress: none was started, or the leader has changed; \
+                 start it again"
             )));
         };
         if nonce != attempt.collected_shares.nonce {
@@ -261,9 +266,10 @@ impl<Wanted> AttemptSlotState<Wanted> {
                 attempt.collected_shares.nonce
             )));
         }
+
         if self
             .last_rejected_at
-            .is_some_and(|refused_at| refused_at.elapsed() < WRONG_SHARES_DELAY)
+            .is_some_and(|rejected_at| rejected_at.elapsed() < WRONG_SHARES_DELAY)
         {
             let reason = "incorrect shares were submitted less than a second ago; try again";
             return Err(Failure::RateLimited(reason.to_owned()));
@@ -272,23 +278,24 @@ impl<Wanted> AttemptSlotState<Wanted> {
         Ok(attempt)
     }
 
-    /// What has come of the last share. `None`: they are wrong.
-    fn record_outcome<Made>(
+    /// Records the outcome of the operation after the last share. `Ok(None)` means that the shares were wrong. After an error, all shares but the last are returned to the attempt.
+    fn record_outcome<T>(
         &mut self,
         cx: SysContext<'_>,
         shares: Vec<Zeroizing<Vec<u8>>>,
-        outcome: Result<Option<Made>, Failure>,
+        outcome: Result<Option<T>, Failure>,
         operation_name: &str,
-    ) -> Result<Made, Failure> {
+    ) -> Result<T, Failure> {
         match outcome {
             Ok(Some(value)) => Ok(value),
             Ok(None) => {
                 self.last_rejected_at = Some(Instant::now());
-                // Carried out again, this share would be the first of the next set.
+                // The request must not be executed again, because this share would become the first of the next set.
                 cx.engine.mark_changed();
                 tracing::warn!("the submitted shares do not reconstruct the recovery key");
                 Err(Failure::BadRequest(format!(
-                    "{operation_name} aborted: the shares do not reconstruct the recovery key; at least one is incorrect, and all must be submitted again"
+                    "{operation_name} aborted: the shares do not reconstruct the recovery key; \
+                     at least one is incorrect, and all must be submitted again"
                 )))
             }
             Err(error) => {

@@ -1,14 +1,13 @@
-//! `sys/rotate/recovery/…`, `sys/rotate/root/…`, and the older `sys/rekey-recovery-key/…` and `sys/rekey/…`: shares replace themselves, or
-//! the root key.
+//! `sys/rotate/recovery/…`, `sys/rotate/root/…`, and the older `sys/rekey-recovery-key/…` and `sys/rekey/…`: replaces the key shares or the root key, authorized by the current shares.
 //!
-//! In: shares, how many new ones there shall be, and maybe whose PGP keys each is for. Out: the new shares, once.
+//! In: the current shares, the number of new ones, and optionally a PGP key for each. Out: the new shares, returned once.
 //!
 //! Invariants
-//! - One command puts the new key in the place of the old one: the old shares are valid, or the new ones.
-//! - Where verification is wanted, that command waits until enough new shares have come back. So they cannot be lost before they count.
-//! - The new key is in the memory of the leader only until then, and in no answer.
+//! - One command replaces the old key with the new one, so either the old or the new shares are valid.
+//! - With `require_verification`, that command waits until a threshold of new shares has been submitted, so they cannot be lost before they become valid.
+//! - The new key is in the leader's memory only until then, and is never in a response.
 //!
-//! Source: answers as recorded from the real server.
+//! Source: responses recorded from the reference server.
 
 use std::collections::BTreeMap;
 
@@ -40,10 +39,10 @@ pub(super) const PATHS: &[&str] = &[
     "sys/rekey-recovery-key/",
     "sys/rekey/",
 ];
-/// Times that somebody else's change of the seal data is followed.
+/// How often a key replacement is attempted if it conflicts with a concurrent change of the seal data.
 const MAX_CONFLICT_ATTEMPTS: usize = 8;
 
-// A share that was found to be wrong would be the first of the next set: not to be carried out again.
+// Submitting a share is not idempotent: if a rejected share were submitted again, it would become the first of the next set.
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use Placement::Leader;
@@ -51,21 +50,22 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     let guarded = |(endpoint, equivalent): (Endpoint<Sys>, (Operation, &'static str))| endpoint.vault_equivalents("rotate/", &[equivalent]);
     let rekey_rows = |[init, update, verify]: [&'static str; 3]| {
         let rows = [
-            read  (init,   read_status,         "Returns the progress of the current rekey").response_schema::<RekeyStatusResponse>(),
-            write (init,   start_rekey,         "Starts a rekey, which replaces the key shares; with auto-unseal, paths without `recovery` replace the root key instead").not_idempotent().response_schema::<RekeyStatusResponse>()
+            read  (init,   read_status,               "Returns the progress of the current rekey").response_schema::<RekeyStatusResponse>(),
+            write (init,   start_rekey,               "Starts a rekey, which replaces the key shares; with auto-unseal, paths without `recovery` replace the root key instead").not_idempotent().response_schema::<RekeyStatusResponse>()
                 .unsupported(&[UnsupportedField::ignored("nonce", "the server generates the nonce")]),
-            delete(init,   cancel_rekey,        "Cancels the current rekey"),
-            write (update, submit_share,           "Submits a current key share; the last required share completes the rekey and returns any new shares").not_idempotent().response_schema::<RekeyStatusResponse>(),
-            read  (verify, read_verification,      "Returns the progress of the verification of the new key shares").response_schema::<RekeyVerificationResponse>(),
-            write (verify, submit_verification_share,    "Submits a new key share for verification; the last required share activates the new shares").not_idempotent().response_schema::<RekeyVerificationResponse>(),
-            delete(verify, restart_verification,  "Restarts the verification of the new key shares").not_idempotent().response_schema::<RekeyVerificationResponse>(),
+            delete(init,   cancel_rekey,              "Cancels the current rekey"),
+            write (update, submit_share,              "Submits a current key share; the last required share completes the rekey and returns any new shares").not_idempotent().response_schema::<RekeyStatusResponse>(),
+            read  (verify, read_verification,         "Returns the progress of the verification of the new key shares").response_schema::<RekeyVerificationResponse>(),
+            write (verify, submit_verification_share, "Submits a new key share for verification; the last required share activates the new shares").not_idempotent().response_schema::<RekeyVerificationResponse>(),
+            delete(verify, restart_verification,      "Restarts the verification of the new key shares").not_idempotent().response_schema::<RekeyVerificationResponse>(),
         ];
         rows.map(|endpoint| endpoint.optional_token().runs_on(Leader))
     };
     let backup_rows = |path| [
-        read  (path, read_backup,        "Returns the backup of the PGP-encrypted key shares"),
+        read  (path, read_backup,   "Returns the backup of the PGP-encrypted key shares"),
         delete(path, delete_backup, "Deletes the backup of the PGP-encrypted key shares"),
     ];
+
     let mut rows = Vec::new();
     // OpenBao's paths, and Vault's.
     for (openbao_paths, vault_paths @ [init, update, verify]) in [
@@ -85,19 +85,19 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     rows
 }
 
-/// What the request is about.
+/// The key that a rekey replaces.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RekeyTarget {
-    /// The operators' key, and its shares.
+    /// The recovery or unseal key, and its shares.
     Shares,
-    /// The key that encrypts the keyring. Operators have no share of it, and only agree.
+    /// The key that encrypts the keyring. Operators hold no shares of it: theirs only authorize the rotation.
     RootKey,
 }
 
 struct RekeyContext<'a> {
     target: RekeyTarget,
     attempts: &'a AttemptSlot<RekeyParams>,
-    /// What it is called, in errors.
+    /// The name of the operation in error messages.
     operation_name: &'static str,
 }
 
@@ -110,7 +110,8 @@ fn is_legacy_path(path: &str) -> bool {
 }
 
 fn rekey_context(cx: SysContext<'_>) -> Result<RekeyContext<'_>, Failure> {
-    let (path, status) = (cx.request.path, cx.engine.node.seal_status());
+    let path = cx.request.path;
+    let status = cx.engine.node.seal_status();
     let attempts = cx.engine.core()?.attempts();
     let target = match (is_recovery_path(path), status.recovery_seal) {
         (true, true) | (false, false) => RekeyTarget::Shares,
@@ -131,7 +132,7 @@ fn rekey_context(cx: SysContext<'_>) -> Result<RekeyContext<'_>, Failure> {
     })
 }
 
-/// With an envelope for who uses the newer paths.
+/// Builds the response, with an envelope on the newer paths and without one on the legacy paths.
 fn rekey_response<T: Serialize + JsonSchema + Send + 'static>(
     cx: SysContext<'_>,
     response: T,
@@ -237,7 +238,8 @@ impl RekeyParams {
 
 async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Response, Failure> {
     authorize_on_leader(cx).await?;
-    let (context, threshold) = (rekey_context(cx)?, share_threshold(cx).await?);
+    let context = rekey_context(cx)?;
+    let threshold = share_threshold(cx).await?;
     let state = context.attempts.0.lock().await;
     rekey_response(cx, RekeyStatusResponse::from_state(&state, threshold))
 }
@@ -270,12 +272,14 @@ async fn cancel_rekey(
 
 async fn start_rekey(cx: SysContext<'_>, params: StartRekeyRequest) -> Result<Response, Failure> {
     let has_token = authorize_on_leader(cx).await?;
-    let (context, threshold) = (rekey_context(cx)?, share_threshold(cx).await?);
+    let context = rekey_context(cx)?;
+    let threshold = share_threshold(cx).await?;
     let params = match context.target {
         RekeyTarget::Shares => params.into_shares_rekey(cx).await?,
         RekeyTarget::RootKey => params.into_root_key_rekey()?,
     };
-    // Who makes the first shares can make root tokens with them.
+
+    // Generating the first shares requires `sudo`, because their holder can generate root tokens.
     let has_sudo = cx
         .request
         .rights
@@ -284,11 +288,12 @@ async fn start_rekey(cx: SysContext<'_>, params: StartRekeyRequest) -> Result<Re
     if !is_first_generation {
         require_share_threshold(cx).await?;
     }
+
     let mut state = context.attempts.0.lock().await;
     state.check_may_begin(has_token, context.operation_name)?;
     state.begin(cx, has_token, params);
     if is_first_generation {
-        // Nobody is there who would have to agree.
+        // There are no current shares that would have to authorize it.
         return match issue_first_shares(cx, &state).await {
             Ok(issued) => complete_rekey(cx, &mut state, issued, threshold).await,
             Err(error) => {
@@ -332,7 +337,7 @@ impl StartRekeyRequest {
         })
     }
 
-    /// Numbers do not matter, and older clients send some.
+    /// Ignores the number of shares and the threshold, which older clients send anyway.
     fn into_root_key_rekey(self) -> Result<RekeyParams, Failure> {
         if !self.pgp_keys.is_empty() {
             let reason = "PGP key encryption not supported when using stored keys";
@@ -344,7 +349,8 @@ impl StartRekeyRequest {
         }
         if self.require_verification {
             return Err(Failure::bad_request(
-                "require_verification is not supported here, because the barrier key of an auto-unsealed cluster has no shares",
+                "require_verification is not supported here, because the barrier key of an \
+                 auto-unsealed cluster has no shares",
             ));
         }
         Ok(RekeyParams {
@@ -360,13 +366,15 @@ impl StartRekeyRequest {
     }
 }
 
-/// Takes a share; with the last one that is needed, does what was wanted.
+/// Accepts a share. With the last required one, executes the rekey.
 async fn submit_share(cx: SysContext<'_>, params: SubmitShareRequest) -> Result<Response, Failure> {
     let has_token = authorize_on_leader(cx).await?;
-    let (context, threshold) = (rekey_context(cx)?, share_threshold(cx).await?);
+    let context = rekey_context(cx)?;
+    let threshold = share_threshold(cx).await?;
     let operation_name = context.operation_name;
     let mut state = context.attempts.0.lock().await;
     state.check_may_modify(has_token, operation_name)?;
+
     let share = params.decode(threshold)?;
     let attempt = state.attempt_for_nonce(&params.nonce, operation_name)?;
     if let Some(unverified) = &attempt.params.unverified_key {
@@ -375,17 +383,19 @@ async fn submit_share(cx: SysContext<'_>, params: SubmitShareRequest) -> Result<
             unverified.collected_shares.nonce
         )));
     }
-    // Taken out: should the caller go away meanwhile, they are used up.
+    // `add_share` removes a complete set from the attempt, so the shares are used up even if the caller disconnects.
     let Some(shares) = attempt.collected_shares.add_share(share, threshold) else {
         return rekey_response(cx, RekeyStatusResponse::from_state(&state, threshold));
     };
-    let (nonce, rekey) = (&attempt.collected_shares.nonce, &attempt.params);
+
+    let nonce = &attempt.collected_shares.nonce;
+    let rekey = &attempt.params;
     let issued = execute_rekey(cx, context.target, &shares, nonce, rekey).await;
     let issued = state.record_outcome(cx, shares, issued, operation_name)?;
     complete_rekey(cx, &mut state, issued, threshold).await
 }
 
-/// Does what was wanted; `None` if the shares are wrong.
+/// Verifies the shares and replaces the target key. Returns `None` if the shares are wrong.
 async fn execute_rekey(
     cx: SysContext<'_>,
     target: RekeyTarget,
@@ -405,7 +415,7 @@ async fn execute_rekey(
     }
 }
 
-/// Answers with the new shares. The attempt is over, unless they are to be verified.
+/// Responds with the new shares, and ends the attempt unless they have to be verified.
 async fn complete_rekey(
     cx: SysContext<'_>,
     state: &mut AttemptSlotState<RekeyParams>,
@@ -429,7 +439,7 @@ async fn complete_rekey(
     rekey_response(cx, response)
 }
 
-/// A sealed node knows only what is on its own disk, so operators must hear who has missed new unseal keys before they destroy the old ones.
+/// Warns about nodes that have missed the new unseal keys. A sealed node knows only what is on its own disk, so operators must learn of these nodes before they destroy the old keys.
 async fn old_unseal_key_warnings(cx: SysContext<'_>) -> Vec<String> {
     let sys = cx.engine;
     let lagging_nodes = sys
@@ -441,20 +451,21 @@ async fn old_unseal_key_warnings(cx: SysContext<'_>) -> Vec<String> {
         return Vec::new();
     }
     vec![format!(
-        "the OLD unseal keys still unseal {}, and the new ones do not: keep both until nodes_behind in sys/sealwrap/rewrap is empty",
+        "the OLD unseal keys still unseal {}, and the new ones do not: keep both until \
+         nodes_behind in sys/sealwrap/rewrap is empty",
         lagging_nodes.join(", ")
     )]
 }
 
-/// What the last share has brought.
+/// The result of a rekey after its last share.
 #[derive(Default)]
 struct IssuedShares {
-    /// The new shares, maybe encrypted.
+    /// The new shares, PGP-encrypted if the rekey has PGP keys.
     keys: Vec<Zeroizing<Vec<u8>>>,
     unverified: Option<UnverifiedKey>,
 }
 
-/// Makes a new key and its shares.
+/// Generates a new key and its shares, and activates the key unless the shares have to be verified first.
 async fn issue_shares(
     cx: SysContext<'_>,
     nonce: &str,
@@ -465,19 +476,20 @@ async fn issue_shares(
     let backup = rekey
         .backup
         .then(|| RekeyShareBackup::new(nonce, &rekey.pgp_keys, &keys));
+
     let unverified = if rekey.require_verification {
         if let Some(backup) = &backup {
             let mut batch = Batch::default();
             backup.put(cx, &mut batch)?;
-            let (sys, storage) = (cx.engine, cx.engine.core()?.storage());
+            let sys = cx.engine;
+            let storage = sys.core()?.storage();
             storage
                 .commit(batch, &sys.request_id.derive_unique(), sys.deadline)
                 .await?;
         }
-        let collected = ShareCollection::new();
         Some(UnverifiedKey {
             key,
-            collected_shares: collected,
+            collected_shares: ShareCollection::new(),
         })
     } else {
         activate_key(cx, &key, rekey.shamir_config, backup.as_ref()).await?;
@@ -486,7 +498,7 @@ async fn issue_shares(
     Ok(IssuedShares { keys, unverified })
 }
 
-/// Each share as its owner gets it: what PGP encrypts is hexadecimal.
+/// Encrypts the hex form of each share with its owner's PGP key. Without PGP keys, returns the shares unchanged.
 pub(in crate::sys) async fn encrypt_shares_with_pgp(
     shares: Vec<Zeroizing<Vec<u8>>>,
     pgp_keys: &[PgpKey],
@@ -499,28 +511,30 @@ pub(in crate::sys) async fn encrypt_shares_with_pgp(
         let text = Zeroizing::new(hex::encode(&share));
         key.encrypt(text.as_bytes()).map(Zeroizing::new)
     });
-    // Never rejected: after initialization, these are the only copies.
+    // Use background work, which is never rejected: after initialization, these are the only copies.
     run_background(move || encrypted.collect()).await?
 }
 
-/// Puts `key` in the place of the operators' key.
+/// Replaces the recovery or unseal key with `key`.
 async fn activate_key(
     cx: SysContext<'_>,
     key: &[u8],
     sharing: ShamirConfig,
     backup: Option<&RekeyShareBackup>,
 ) -> Result<(), Failure> {
-    let (sys, core) = (cx.engine, cx.engine.core()?);
+    let sys = cx.engine;
+    let core = sys.core()?;
     for _ in 0..MAX_CONFLICT_ATTEMPTS {
         let mut batch = Batch::default();
         batch.append_stored(sys.node.shares().recovery_key_rows(key, sharing).await?);
         if let Some(backup) = backup {
             backup.put(cx, &mut batch)?;
         }
-        // Made anew by a repetition, it would be another key than this.
+
+        // The ID must be unique, because a retry of the request would generate a different key.
         let id = sys.request_id.derive_unique();
         match core.storage().commit(batch, &id, sys.deadline).await {
-            // The seal's keys have changed, or those of the barrier.
+            // The seal keys or the barrier keys have changed, so try again.
             Err(StorageError::Store(StoreError::CheckFailed)) => {}
             Err(error) => return Err(error.into()),
             Ok(_) => {
@@ -529,7 +543,7 @@ async fn activate_key(
                     threshold = sharing.threshold,
                     "the recovery key was replaced: only its new shares are valid"
                 );
-                // What was collected for something else are old shares.
+                // Other attempts have collected shares of the old key.
                 core.attempts().root_token.cancel().await;
                 if sys.node.seal_status().recovery_seal {
                     core.attempts().root_key_rotation.cancel().await;
@@ -591,7 +605,8 @@ impl RekeyVerificationResponse {
 
 fn not_started_error(operation_name: &str) -> Failure {
     Failure::BadRequest(format!(
-        "no {operation_name} configuration found: none was started, or the leader has changed; the old shares are valid"
+        "no {operation_name} configuration found: none was started, or the leader has changed; \
+         the old shares are valid"
     ))
 }
 
@@ -622,7 +637,7 @@ async fn restart_verification(cx: SysContext<'_>, (): ()) -> Result<Response, Fa
     rekey_response(cx, RekeyVerificationResponse::from_rekey(&attempt.params))
 }
 
-/// Takes a new share; with the last one that is needed, the new key takes the old one's place.
+/// Accepts a new share for verification. With the last required one, the new key replaces the old one.
 async fn submit_verification_share(
     cx: SysContext<'_>,
     params: SubmitShareRequest,
@@ -635,6 +650,7 @@ async fn submit_verification_share(
         .attempt
         .as_mut()
         .ok_or_else(|| not_started_error(context.operation_name))?;
+
     let sharing = attempt.params.shamir_config;
     let Some(unverified) = &mut attempt.params.unverified_key else {
         let reason = format!("no {} verification in progress", context.operation_name);
@@ -646,24 +662,29 @@ async fn submit_verification_share(
             unverified.collected_shares.nonce
         )));
     }
+
     let threshold = usize::from(sharing.threshold);
     let share = params.decode(threshold)?;
     attempt.last_activity_at = std::time::Instant::now();
     let Some(shares) = unverified.collected_shares.add_share(share, threshold) else {
         return rekey_response(cx, RekeyVerificationResponse::from_rekey(&attempt.params));
     };
+
     if !cx.engine.node.shares().add_up_to(&shares, &unverified.key) {
         unverified.collected_shares = ShareCollection::new();
         cx.engine.mark_changed();
         return Err(Failure::BadRequest(format!(
-            "{} verification failed: the shares do not reconstruct the new key; at least one is incorrect, and all must be submitted again",
+            "{} verification failed: the shares do not reconstruct the new key; \
+             at least one is incorrect, and all must be submitted again",
             context.operation_name
         )));
     }
+
     if let Err(error) = activate_key(cx, &unverified.key, sharing, None).await {
         unverified.collected_shares.restore_all_but_last(shares);
         return Err(error);
     }
+
     let mut response = RekeyVerificationResponse {
         complete: Some(true),
         progress: threshold,
@@ -696,7 +717,7 @@ impl RekeyShareBackup {
             keys: BTreeMap::new(),
             keys_base64: BTreeMap::new(),
         };
-        // Somebody may have more than one.
+        // One PGP key may have several shares.
         for (key, share) in pgp_keys.iter().zip(encrypted) {
             let fingerprint = key.fingerprint();
             let shares = backup.keys.entry(fingerprint.clone()).or_default();
