@@ -3,27 +3,27 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// What part this node plays in the cluster now.
+/// This node's current role in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeRole {
-    /// Takes writes; it has applied the first entry of its own term.
+    /// This node accepts writes. It has applied the first entry of its own term.
     Leader,
     /// Another node is the leader.
     Follower {
         /// The leader's `api_addr`, e.g. `https://10.0.0.2:8200`.
         leader_api_addr: String,
     },
-    /// Nobody is known to lead.
+    /// No leader is known.
     NoLeader,
 }
 
-/// What has come of asking a leader to make way for a node whose seal works.
+/// The result of asking the leader to transfer leadership to a node whose seal works.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SealFailover {
-    /// This node does not lead any more.
+    /// This node is no longer the leader.
     OtherLeader,
-    /// Its own seal works, so it stays the leader.
+    /// This node's own seal works, so it remains the leader.
     SealWorks,
     /// No other node can take over.
     Impossible,
@@ -59,50 +59,50 @@ pub struct LeaderStatus {
 pub struct ClusterMember {
     /// The operator's `node_id`.
     pub name: String,
-    /// Host name the node reported.
+    /// The host name that the node reported.
     pub hostname: String,
-    /// `api_addr`.
+    /// The node's `api_addr`.
     pub api_addr: String,
     /// `host:port` of the cluster port.
     pub cluster_addr: String,
-    /// Software version.
+    /// The node's software version.
     pub version: String,
-    /// Whether it is the leader.
+    /// Whether the node is the leader.
     pub leader: bool,
-    /// Whether its vote counts.
+    /// Whether the node is a voter.
     pub voter: bool,
-    /// The version it counts as when nodes of a new version take over.
+    /// The version that autopilot uses for the node in upgrade migrations.
     pub upgrade_version: String,
-    /// Empty: in none.
+    /// The node's redundancy zone. Empty if it has none.
     pub redundancy_zone: String,
-    /// RFC 3339 time the leader last heard from it; only known on the leader, never for itself.
+    /// When the leader last heard from the node, in RFC 3339 format. Known only on the leader, and never for the leader itself.
     pub last_echo: Option<String>,
 }
 
-/// A change of one member's part in the cluster.
+/// A change to one node's membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerChange {
-    /// It leaves the cluster.
+    /// Removes the node from the cluster.
     Remove,
-    /// It may vote again.
+    /// Allows the node to become a voter again.
     Promote,
-    /// It must not vote any more.
+    /// Makes the node a non-voter.
     Demote,
 }
 
 /// Why leadership or membership was not changed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// Nothing changed here: another node leads, and can do it.
+    /// Nothing changed. Another node is the leader and can make the change.
     #[error("this node is not the leader")]
     NotLeader,
-    /// Nothing changed; the text says the caller what is wrong.
+    /// The change was rejected, and nothing changed. The message tells the caller why.
     #[error("{0}")]
     Refused(String),
-    /// Nothing changed, or it is not known; another try is right.
+    /// Nothing changed, or the outcome is unknown. The caller should retry.
     #[error("{0}")]
     Unavailable(String),
-    /// Details are for the log.
+    /// An internal error. The message is for the log.
     #[error("{0}")]
     Failed(String),
 }
@@ -114,70 +114,70 @@ pub struct AutopilotServer {
     pub name: String,
     /// `host:port` of the cluster port.
     pub cluster_addr: String,
-    /// Software version.
+    /// The node's software version.
     pub version: String,
-    /// The version it counts as.
+    /// The version that autopilot uses for the node in upgrade migrations.
     pub upgrade_version: String,
-    /// Empty: in none.
+    /// The node's redundancy zone. Empty if it has none.
     pub redundancy_zone: String,
-    /// Whether it answers.
+    /// Whether the node responds to the leader.
     pub alive: bool,
-    /// Whether it answers and keeps up.
+    /// Whether the node responds and keeps up with the log.
     pub healthy: bool,
-    /// Whether it leads.
+    /// Whether the node is the leader.
     pub leader: bool,
-    /// Whether its vote counts.
+    /// Whether the node is currently a voter.
     pub voter: bool,
-    /// Whether it is not to vote.
+    /// Whether the node is a permanent non-voter.
     pub non_voter: bool,
-    /// Since it last answered.
+    /// The time since the node last responded.
     pub last_contact: std::time::Duration,
-    /// Term of the last entry on it.
+    /// The term of the node's last log entry.
     pub last_term: u64,
-    /// Index of the last entry on it.
+    /// The index of the node's last log entry.
     pub last_index: u64,
-    /// RFC 3339 time since when it has been as healthy, or unhealthy, as it is.
+    /// When the node's health last changed, in RFC 3339 format.
     pub stable_since: String,
 }
 
-/// Change of version in `autopilot/state`; lists hold names.
+/// The upgrade migration in `autopilot/state`. The lists hold node IDs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AutopilotUpgrade {
-    /// Vault's word.
+    /// The status of the migration, as Vault names it.
     pub status: String,
-    /// The newest version there is.
+    /// The newest version in the cluster.
     pub target_version: String,
-    /// Voters of that version.
+    /// Voters with the target version.
     pub target_voters: Vec<String>,
-    /// Others of that version.
+    /// Non-voters with the target version.
     pub target_non_voters: Vec<String>,
-    /// Voters of older versions.
+    /// Voters with an older version.
     pub other_voters: Vec<String>,
-    /// Others of older versions.
+    /// Non-voters with an older version.
     pub other_non_voters: Vec<String>,
 }
 
 /// The cluster as the leader's autopilot sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AutopilotState {
-    /// Every member, the older of two of one name first.
+    /// Every member. If two have the same node ID, the older one comes first.
     pub servers: Vec<AutopilotServer>,
-    /// Healthy voters that may fail before the cluster stops.
+    /// The number of healthy voters that can fail without loss of quorum.
     pub failure_tolerance: usize,
-    /// Change of version.
+    /// The state of the upgrade migration.
     pub upgrade: AutopilotUpgrade,
 }
 
 /// Why a request could not be forwarded to the leader.
 #[derive(Debug, thiserror::Error)]
 pub enum ForwardError {
-    /// There was no leader until the deadline; the request was never sent.
+    /// No leader was known before the deadline, so the request was not sent.
     #[error("no leader")]
     NoLeader,
     /// The request was not sent.
     #[error("the leader could not be reached: {0}")]
     NotSent(String),
-    /// The request was sent and no answer came: it may have been carried out.
+    /// The request was sent, but no response arrived. It may have been executed.
     #[error("the connection to the leader broke after the request was sent: {0}")]
     Unknown(String),
 }

@@ -62,12 +62,12 @@ pub struct DiskVitals {
     pub slow_sync_ms: Option<f64>,
 }
 
-/// In which form `sys/metrics` is wanted.
+/// The response format of `sys/metrics`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetricsFormat {
-    /// As go-metrics writes it.
+    /// The JSON format of go-metrics.
     Json,
-    /// Text format 0.0.4.
+    /// The Prometheus text format, version 0.0.4.
     Prometheus,
 }
 
@@ -76,6 +76,6 @@ pub enum MetricsFormat {
 pub enum MonitorFormat {
     /// Text, as Vault's logger writes it.
     Standard,
-    /// One JSON object a line, with Vault's field names.
+    /// One JSON object per line, with Vault's field names.
     Json,
 }

@@ -94,19 +94,19 @@ pub struct JoinGrant {
     pub proof: String,
 }
 
-/// Why a join, a challenge or an answer was refused.
+/// Why a join request, a challenge request or the answer to a challenge failed.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
-    /// The text is for the caller.
+    /// The request is invalid. The message is for the caller.
     #[error("{0}")]
     BadRequest(String),
-    /// The proof does not fit: the joiner's HSM does not hold the cluster's key.
+    /// The proof is wrong: the joining node's HSM does not hold the cluster's key.
     #[error("{0}")]
     Refused(String),
-    /// The HSM, or the cluster, does not answer now.
+    /// The HSM or the cluster is temporarily unavailable.
     #[error("{0}")]
     Unavailable(String),
-    /// Anything else; the text holds no secret.
+    /// Any other error. The message contains no secrets.
     #[error("{0}")]
     Failed(String),
 }

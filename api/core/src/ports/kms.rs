@@ -4,49 +4,49 @@ use async_trait::async_trait;
 pub use strongroom_kit::Failure as KmsError;
 use zeroize::Zeroizing;
 
-/// Where a managed key is, and what opens its token.
+/// The location of a managed key, and the PIN of its HSM token.
 #[derive(Debug)]
 pub struct KmsKey {
-    /// Name of a `kms_library`.
+    /// The name of a `kms_library` stanza.
     pub library: String,
-    /// Slot number.
+    /// The slot number.
     pub slot: Option<u64>,
-    /// Label of the token.
+    /// The label of the HSM token.
     pub token_label: Option<String>,
     /// The user PIN.
     pub pin: strongroom_kit::Secret,
-    /// `CKA_LABEL`.
+    /// The key's `CKA_LABEL`.
     pub key_label: String,
-    /// `CKA_ID`; empty: any.
+    /// The key's `CKA_ID`. Empty matches any ID.
     pub key_id: Vec<u8>,
-    /// Use read/write sessions throughout.
+    /// Whether all operations use read/write sessions.
     pub force_rw_session: bool,
 }
 
-/// Type and bits of a managed key.
+/// The type and size of a managed key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum KmsKeyType {
-    /// 2048, 3072 or 4096.
+    /// RSA with 2048, 3072 or 4096 bits.
     Rsa(u32),
-    /// NIST's curve of 256, 384 or 521.
+    /// The NIST curve with 256, 384 or 521 bits.
     Ec(u32),
     /// AES-256.
     Aes,
 }
 
-/// What a managed key is recognised by.
+/// The public data that identifies a managed key.
 #[derive(Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct KmsPublicKey {
-    /// Its type.
+    /// The type and size of the key.
     pub key_type: KmsKeyType,
-    /// `SubjectPublicKeyInfo`; of an AES key, a fingerprint.
+    /// The DER-encoded `SubjectPublicKeyInfo`, or the fingerprint of an AES key.
     pub der: Vec<u8>,
 }
 
-/// The HSMs in which managed keys are. Errors are 400 where somebody must act, 503 where waiting may do.
+/// The HSMs that hold managed keys. An error has status 400 if it needs intervention, and 503 if a later retry may succeed.
 #[async_trait]
 pub trait Kms: Send + Sync {
-    /// Tries a PIN that may be wrong and finds the key; with `generate`, makes one as `wanted` if there is none.
+    /// Logs in with a PIN that may be wrong, and finds the key. With `generate`, generates a key of `key_type` if there is none.
     async fn register(
         &self,
         key: &KmsKey,
@@ -54,7 +54,7 @@ pub trait Kms: Send + Sync {
         generate: bool,
     ) -> Result<KmsPublicKey, KmsError>;
 
-    /// See [`strongroom_kit::managed::ManagedKeySigner::sign`]; only for what [`Kms::register`] has accepted. `public` verifies the signature.
+    /// Signs `digest`; see [`strongroom_kit::managed::ManagedKeySigner::sign`]. Only for a key that [`Kms::register`] has accepted. The signature is verified with `public_key`.
     async fn sign(
         &self,
         key: &KmsKey,
@@ -63,7 +63,7 @@ pub trait Kms: Send + Sync {
         pss: bool,
     ) -> Result<Vec<u8>, KmsError>;
 
-    /// Encrypts with a registered AES key; `data` is authenticated.
+    /// Encrypts `plaintext` with a registered AES key, and authenticates `associated_data`.
     async fn encrypt(
         &self,
         key: &KmsKey,
@@ -72,7 +72,7 @@ pub trait Kms: Send + Sync {
         associated_data: &[u8],
     ) -> Result<Vec<u8>, KmsError>;
 
-    /// What [`Kms::encrypt`] was given; `None`: it is not authentic.
+    /// Decrypts a result of [`Kms::encrypt`]. Returns `None` if authentication fails.
     async fn decrypt(
         &self,
         key: &KmsKey,

@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use super::ClusterError;
 
-/// Vault's error for what a DR secondary does not serve.
+/// Vault's error message for a path that a DR secondary does not serve.
 pub const DISABLED_ON_SECONDARY: &str = "path disabled in replication DR secondary mode";
 
 /// The cluster's part in DR replication.
@@ -25,7 +25,7 @@ pub enum DrMode {
     Secondary,
 }
 
-/// The mode in the keyring that a node uses. [`Barrier::catch_up`](super::Barrier::catch_up) makes it current.
+/// The DR mode according to the keyring that this node uses. [`Barrier::catch_up`](super::Barrier::catch_up) refreshes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DrRole {
     /// See [`DrMode`].
@@ -170,15 +170,15 @@ pub struct DrStatus {
     pub seal_protection: DrSealProtection,
 }
 
-/// What an activation token is issued for.
+/// The parameters of a new activation token.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct SecondaryTokenRequest {
     /// The operator's name for the secondary.
     pub id: String,
-    /// Seconds within which the token must be used; not 0.
+    /// The time within which the token must be used, in seconds. Must not be 0.
     pub ttl: u64,
-    /// What [`DrReplication::generate_public_key`] returned on the secondary; empty: the token contains a private key.
+    /// The result of [`DrReplication::generate_public_key`] on the secondary. If empty, the token contains a private key.
     pub public_key: String,
     /// Whether a primary with an HSM may send its data to a secondary without one, or with a break-glass key.
     pub allow_without_hsm: bool,
@@ -189,7 +189,7 @@ pub struct SecondaryTokenRequest {
 /// Every operation validates its input, the mode and the feature level itself. Those that return strings return warnings.
 #[async_trait]
 pub trait DrReplication: Send + Sync {
-    /// The status, on any node. `None` while the node is sealed.
+    /// Returns the replication status, on any node. `None` while the node is sealed.
     async fn status(&self) -> Option<DrStatus>;
     /// Makes the cluster a primary. `cluster_addr` may be empty.
     async fn enable_primary(
@@ -197,7 +197,7 @@ pub trait DrReplication: Send + Sync {
         cluster_addr: &str,
         deadline: Instant,
     ) -> Result<(), ClusterError>;
-    /// Ends replication on a primary, and forgets its secondaries.
+    /// Disables replication on a primary, and removes its secondaries.
     async fn disable_primary(&self, deadline: Instant) -> Result<(), ClusterError>;
     /// Makes a primary a secondary without a primary. Its secondaries can still fetch what they lack.
     async fn demote(&self, deadline: Instant) -> Result<(), ClusterError>;
@@ -227,12 +227,12 @@ pub trait DrReplication: Send + Sync {
         force: bool,
         deadline: Instant,
     ) -> Result<Vec<String>, ClusterError>;
-    /// Ends replication on a secondary, which then serves the data that it has.
+    /// Disables replication on a secondary, which then serves the data that it has.
     async fn disable_secondary(&self, deadline: Instant) -> Result<Vec<String>, ClusterError>;
     /// Makes `token` a DR operation token of this secondary, until it is deleted or the cluster stops being a secondary.
     async fn add_operation_token(&self, token: &str, deadline: Instant)
     -> Result<(), ClusterError>;
-    /// Invalidates a DR operation token. An unknown one is no error.
+    /// Invalidates a DR operation token. An unknown token is not an error.
     async fn delete_operation_token(
         &self,
         token: &str,

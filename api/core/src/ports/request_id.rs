@@ -1,11 +1,9 @@
-//! How a request is named in the replicated log: through all its commands, its repetitions, and changes of leader.
+//! Identifies a request in the replicated log, across its commands, its retries and changes of leader.
 //!
 //! Invariants
-//! - A command is applied once for each id, so each command of a request has an id of its own. It is derived from the request's:
-//!   a retry of the request, on whatever node, names the same commands.
-//! - With it goes the log index at which the request was first seen. The log refuses what comes so far behind it that an earlier copy
-//!   may be forgotten there.
-//! - Whether anything was changed for a request is known at the end of it, whichever of its commands did so.
+//! - A command is applied at most once per ID, so each command of a request has its own ID. It is derived from the request's ID, so a retry on any node derives the same command IDs.
+//! - An ID carries the log index at which the request was first seen. The log rejects a command that arrives so long after that index that the record of an earlier copy may have been dropped.
+//! - All IDs of a request share one flag, which shows at the end of the request whether any of its commands changed the state.
 
 use std::{
     fmt,
@@ -19,7 +17,7 @@ use std::{
 use sha2::{Digest as _, Sha256};
 use uuid::Uuid;
 
-/// Names one command of a request. Clones, and ids derived from it, belong to the same request.
+/// Identifies one command of a request. Clones and derived IDs belong to the same request.
 #[derive(Clone, Debug)]
 pub struct RequestId {
     id: Uuid,
@@ -28,7 +26,7 @@ pub struct RequestId {
 }
 
 impl RequestId {
-    /// `seen_at`: what was committed when the request was first seen, before any copy of it was sent on.
+    /// Creates a request ID. `first_seen_index` is the commit index when the request was first seen, before any copy was forwarded.
     #[must_use]
     pub fn new(id: Uuid, first_seen_index: u64) -> Self {
         Self {
@@ -38,10 +36,9 @@ impl RequestId {
         }
     }
 
-    /// For a request that has no id yet. `now_ms`: the wall clock; `seen_at`: as for [`RequestId::new`].
+    /// Generates an ID for a request that has none. `now_ms` is the wall clock time. For `first_seen_index`, see [`RequestId::new`].
     ///
-    /// A hash of a secret seed and a count, which saves a system call. The clocks are in it for a virtual machine that is started twice
-    /// from one memory snapshot: a write with the id of another would be taken for its repetition.
+    /// The ID is a hash of a secret seed and a counter, which saves a system call. The hash includes both clocks in case a virtual machine is started twice from one memory snapshot: a write with the ID of another would be mistaken for its retry.
     pub(crate) fn generate(now_ms: u64, first_seen_index: u64) -> Self {
         static SEED: LazyLock<(Uuid, Instant)> = LazyLock::new(|| (Uuid::new_v4(), Instant::now()));
         static COUNT: AtomicU64 = AtomicU64::new(0);
@@ -60,14 +57,14 @@ impl RequestId {
         )
     }
 
-    /// For a change that no request asks for.
+    /// Generates an ID for a change that does not come from a request.
     #[must_use]
     pub fn random() -> Self {
-        // There is no other copy, whenever this one comes.
+        // No earlier copy exists, so the command can never arrive too late.
         Self::new(Uuid::new_v4(), u64::MAX)
     }
 
-    /// The id of one of several commands. `name` says which, and what it is about where a repetition may find something else.
+    /// Derives the ID of one of a request's commands. `name` identifies the step, and also its subject if a retry could select a different one.
     #[must_use]
     pub fn derive_step(&self, name: &str) -> Self {
         let digest = Sha256::new()
@@ -83,13 +80,13 @@ impl RequestId {
         }
     }
 
-    /// The id to decide under again when a condition of the command has failed: that outcome stays with this one.
+    /// Derives the ID for the next attempt after a failed precondition. The log remembers the failure under the current ID.
     #[must_use]
     pub fn derive_retry(&self) -> Self {
         self.derive_step("again")
     }
 
-    /// An id that no repetition names: for what may be done twice, or must be.
+    /// Derives an ID that no retry will derive again, for a command that may or must be applied on every attempt.
     #[must_use]
     pub fn derive_unique(&self) -> Self {
         Self {
@@ -98,29 +95,29 @@ impl RequestId {
         }
     }
 
-    /// As commands carry it.
+    /// The ID in the form that commands carry.
     #[must_use]
     pub fn bytes(&self) -> [u8; 16] {
         self.id.into_bytes()
     }
 
-    /// See [`RequestId::new`].
+    /// The commit index when the request was first seen.
     #[must_use]
     pub fn first_seen_index(&self) -> u64 {
         self.first_seen_index
     }
 
-    /// As one node tells another: `UUID@INDEX`.
+    /// Formats the ID for a forwarded request, as `UUID@INDEX`.
     pub(crate) fn to_forwarded(&self) -> String {
         format!("{}@{}", self.id, self.first_seen_index)
     }
 
-    /// The same for the first copy of a request: `UUID@`. It is first seen where it arrives.
+    /// Formats the ID for the first forwarded copy of a request, as `UUID@`. The receiver supplies the first-seen index.
     pub(crate) fn to_first_forwarded(&self) -> String {
         format!("{}@", self.id)
     }
 
-    /// Reads what these gave. `now`: what is committed at this moment.
+    /// Parses either forwarded form. `commit_index` is the current commit index, which replaces a missing first-seen index.
     pub(crate) fn parse_forwarded(text: &str, commit_index: u64) -> Option<Self> {
         let (id, first_seen_index) = text.split_once('@')?;
         let first_seen_index = if first_seen_index.is_empty() {
@@ -131,12 +128,12 @@ impl RequestId {
         Some(Self::new(Uuid::parse_str(id).ok()?, first_seen_index))
     }
 
-    /// To be called when the cluster has agreed to a change that the request asked for.
+    /// Records that a change which the request asked for has been committed.
     pub(crate) fn mark_changed(&self) {
         self.has_changed_state.store(true, Ordering::Relaxed);
     }
 
-    /// Whether anything was changed for the request since this was last asked.
+    /// Returns whether the request has changed anything since the last call, and resets the flag.
     pub(crate) fn take_changed(&self) -> bool {
         self.has_changed_state.swap(false, Ordering::Relaxed)
     }

@@ -12,9 +12,9 @@ pub const WARNING_HEADER: &str = "x-strongroom-warning";
 /// How a snapshot is restored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RestoreOptions {
-    /// Creates a cluster on a node that is in none. The request was not authenticated, so any other node must refuse it.
+    /// Creates a cluster on an uninitialized node. The request was not authenticated, so any other node must reject it.
     pub creates_cluster: bool,
-    /// Accepts checksums that the cluster has not sealed, and members that cannot be asked.
+    /// Accepts checksums that this cluster has not sealed, and members that cannot be queried.
     pub force: bool,
     /// Runs the checks and changes nothing.
     pub verify_only: bool,
@@ -22,12 +22,12 @@ pub struct RestoreOptions {
     pub allow_data_loss: bool,
 }
 
-/// What the checks of a restore have found, if they allow it.
+/// The findings of a restore's checks, if they passed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct SnapshotReport {
     /// The ID in the snapshot's metadata.
     pub snapshot_id: String,
-    /// The seal keys that its values need.
+    /// The seal keys that the snapshot's values need.
     pub keys: Vec<SnapshotKey>,
     /// The result of every member.
     pub nodes: Vec<NodeProof>,
@@ -52,10 +52,10 @@ pub struct RestoredPointInTime {
     pub files: u64,
 }
 
-/// A seal key that opens values of a snapshot.
+/// A seal key that decrypts values of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct SnapshotKey {
-    /// Name of the seal.
+    /// The name of the seal.
     pub seal: String,
     /// `pkcs11`, `awskms`, `gcpckms`, `azurekeyvault`, `static`, `transit` or `shamir`.
     #[serde(rename = "type")]
@@ -64,20 +64,20 @@ pub struct SnapshotKey {
     pub label: String,
     /// `CKA_ID` in hex; empty for other seals.
     pub id: String,
-    /// Label of the HMAC key that is needed with it.
+    /// The label of the HMAC key that is used with this key.
     pub hmac_label: Option<String>,
-    /// Its version in the snapshot's seal configuration.
+    /// The key's version in the snapshot's seal configuration.
     pub version: u32,
-    /// Values that it opens.
+    /// The number of values that the key decrypts.
     pub values: u64,
-    /// Those of them that no other seal opens.
+    /// The number of those values that no other seal decrypts.
     pub exclusive_values: u64,
 }
 
-/// Whether one member has proven that it opens a snapshot.
+/// Whether one member has proven that it can decrypt a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct NodeProof {
-    /// The node's name.
+    /// The `node_id` of the member.
     pub node_id: String,
     /// See [`ProofStatus`].
     pub status: ProofStatus,
@@ -88,10 +88,10 @@ pub struct NodeProof {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ProofStatus {
-    /// It has opened every needed key.
+    /// The member has decrypted every required key.
     Verified,
-    /// It did not respond.
+    /// The member did not respond.
     Unreachable,
-    /// Its version cannot be asked.
+    /// The member's version does not support the check.
     Unsupported,
 }

@@ -4,59 +4,59 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-/// A key of the HSM's that the cluster has, or had.
+/// A current or former seal key of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SealKeyStatus {
-    /// Name of the seal that has it.
+    /// The name of the seal that holds the key.
     pub seal: String,
-    /// What wrapped values name it by.
+    /// The version by which wrapped values refer to the key.
     pub version: u32,
-    /// Its label in the HSM.
+    /// The key's label in the HSM.
     pub label: String,
-    /// Its id there, in hex.
+    /// The key's ID in the HSM, in hexadecimal.
     pub id: String,
     /// `prepared`, `active` or `decrypt-only`.
     pub state: &'static str,
-    /// Whether this software has made it.
+    /// Whether Strongroom generated the key.
     pub is_generated: bool,
 }
 
-/// Every key of the cluster, for its operators.
+/// The status of all keys of the cluster, as reported to operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterKeys {
-    /// Those of the HSM.
+    /// The seal keys.
     pub seal: Vec<SealKeyStatus>,
-    /// Terms of the barrier's, ascending, and when each was installed, milliseconds since the Unix epoch. The last one is active.
+    /// The term and installation time (milliseconds since the Unix epoch) of each barrier key, in ascending order. The last key is active.
     pub barrier: Vec<(u32, u64)>,
-    /// Nodes that still need an older key of the HSM's to unseal themselves.
+    /// The nodes that still need an older seal key to auto-unseal.
     pub behind: Vec<String>,
-    /// When the break-glass key last got the cluster a new seal key, milliseconds since the Unix epoch.
+    /// When the break-glass key was last used to install a new seal key, in milliseconds since the Unix epoch.
     pub break_glass_used_ms: Option<u64>,
-    /// Why a new seal key has not taken over yet, or why it is not known that every member is configured for the active one.
+    /// What blocks a seal key rotation: why the new key is not active yet, or why it is not confirmed that every member is configured for the active key.
     pub waits_for: Option<String>,
 }
 
-/// What came of having the HSM open the cluster's keys again on a node that is unsealed.
+/// The result of checking, on an unsealed node, that the seal can still decrypt the cluster's keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnsealCheck {
-    /// Why they did not open; `None`: the node could unseal itself again.
+    /// The error of the last check. `None` if the node could auto-unseal again.
     pub why: Option<String>,
-    /// Since when it has been so, milliseconds since the Unix epoch.
+    /// Since when the check has had this result, in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// When it was tried last, the same.
+    /// When the check last ran, in milliseconds since the Unix epoch.
     pub tried_ms: u64,
-    /// Each seal, if there are several.
+    /// The result for each seal, if there are several.
     pub seals: Vec<SealCheck>,
 }
 
-/// What came of having one of several seals open its key.
+/// The result of checking that one of several seals can decrypt its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SealCheck {
-    /// As in the configuration.
+    /// The name of the seal in the configuration.
     pub name: String,
-    /// Why it did not; `None`: it did.
+    /// The error of the last check. `None` if it passed.
     pub why: Option<String>,
-    /// Since when it has been so, milliseconds since the Unix epoch.
+    /// Since when the check has had this result, in milliseconds since the Unix epoch.
     pub since_ms: u64,
 }
 
@@ -148,56 +148,56 @@ pub struct InitRequest {
     pub feature_level: Option<u32>,
 }
 
-/// What `sys/unseal` is asked for.
+/// The action that a `sys/unseal` request asks for.
 #[derive(Debug)]
 pub enum UnsealStep {
-    /// Takes one more share of the unseal key, or, to change the seal, of the key that operators have in shares.
+    /// Submits one share of the unseal key or, for a seal migration, of whichever key the operators hold in shares.
     Share {
-        /// It.
+        /// The key share.
         share: Zeroizing<Vec<u8>>,
-        /// Whether it is given in order to change the seal.
+        /// Whether the share is submitted for a seal migration.
         migrate: bool,
     },
-    /// Forgets the shares that were given so far.
+    /// Discards the shares submitted so far.
     Reset,
 }
 
-/// Why an unseal key was not taken.
+/// Why an unseal key share was not accepted.
 #[derive(Debug, thiserror::Error)]
 pub enum UnsealError {
-    /// The text is for the caller.
+    /// The share was rejected. The message is for the caller.
     #[error("{0}")]
     Refused(String),
-    /// Not now.
+    /// Unsealing is temporarily impossible.
     #[error("{0}")]
     Unavailable(String),
 }
 
-/// Bytes of the recovery key. Each of several shares has one more.
+/// The length of the recovery key in bytes. If the key is split, each share is one byte longer.
 pub const RECOVERY_KEY_LEN: usize = 32;
 
-/// How the operators' key is shared.
+/// How the unseal key or recovery key is split into shares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShamirConfig {
-    /// Shares given out.
+    /// The total number of shares.
     pub shares: u8,
-    /// How many of them are needed.
+    /// The number of shares required to reconstruct the key.
     pub threshold: u8,
 }
 
-/// A new key for the operators, which counts for nothing yet. Wiped on drop.
+/// A new unseal key or recovery key that is not in effect yet. Zeroized on drop.
 pub struct NewShares {
-    /// What the shares add up to.
+    /// The key that the shares reconstruct.
     pub key: Zeroizing<Vec<u8>>,
-    /// In Vault's layout (y…, x).
+    /// The shares, in Vault's layout (y…, x).
     pub shares: Vec<Zeroizing<Vec<u8>>>,
 }
 
-/// What `sys/init` gives out, once. Wiped on drop.
+/// The secrets that `sys/init` returns exactly once. Zeroized on drop.
 pub struct InitResult {
     /// Shares of the recovery key, or of the unseal key if operators unseal the nodes; in Vault's layout (y…, x).
     pub recovery_keys: Vec<Zeroizing<Vec<u8>>>,
-    /// Shares of the break-glass key, if one was asked for.
+    /// Shares of the break-glass key, if one was requested.
     pub break_glass_keys: Vec<Zeroizing<Vec<u8>>>,
     /// The root token.
     pub root_token: Zeroizing<String>,
@@ -212,23 +212,25 @@ pub enum InitError {
     /// Another init is running, or the node is joining a cluster.
     #[error("initialization or a join is in progress")]
     InProgress,
-    /// The node at this address makes a cluster at this moment, or tries to. Nothing has changed here.
+    /// The node at this address is creating a cluster, or trying to. Nothing has changed on this node.
     #[error(
-        "{0} is being initialized at the same time, so this node was not initialized: initialize only one node, and the others join it"
+        "{0} is being initialized at the same time, so this node was not initialized: \
+         initialize only one node, and the others join it"
     )]
     Elsewhere(String),
-    /// The node at this address has just started and may belong to a cluster. Nothing has changed here.
+    /// The node at this address has just started and may belong to a cluster. Nothing has changed on this node.
     #[error(
-        "{0} has just started and does not know yet whether it is in a cluster, so this node was not initialized: try again"
+        "{0} has just started and does not know yet whether it is in a cluster, \
+         so this node was not initialized: try again"
     )]
     Undecided(String),
-    /// A parameter is wrong; the text is for the caller.
+    /// A parameter is invalid. The message is for the caller.
     #[error("{0}")]
     BadRequest(String),
-    /// The HSM refused or does not answer; the text is for the caller and holds no secret.
+    /// The HSM returned an error or is unavailable. The message is for the caller and contains no secrets.
     #[error("{0}")]
     Hsm(String),
-    /// Anything else; details are in the log.
+    /// Any other error. The details are in the log.
     #[error("initialization failed: {0}")]
     Failed(String),
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 /// The outermost encryption of a stored value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OuterEncryption {
-    /// No known header.
+    /// The value has no recognized header.
     Unrecognized,
     /// The barrier alone.
     Barrier,
@@ -14,27 +14,27 @@ pub enum OuterEncryption {
     Envelope,
     /// An envelope for a value that the seal key cannot encrypt in one call: the key is RSA, or the value is too long.
     EnvelopeOnly,
-    /// The seal key itself, in one call.
+    /// The seal key itself, in a single call to the seal.
     Whole,
     /// The seal key itself, in chunks: direct seal wrap.
     Direct,
 }
 
-/// What the header of a stored value says.
+/// The contents of a stored value's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ValueHeader {
-    /// See [`OuterEncryption`].
+    /// The outermost encryption of the value.
     pub outer: OuterEncryption,
     /// The version of the seal key; for [`OuterEncryption::Barrier`], the key term.
     pub version: u32,
-    /// Bit `n` is set if the `n`th encryption key of that version in [`SealInventory::keys`] has wrapped the value.
+    /// A bit mask of the parts that wrapped the value. Bit `n` stands for the `n`th encryption key of that version in [`SealInventory::keys`].
     pub parts: u8,
 }
 
 /// The seal keys, and the headers of the values that a node unseals with.
 #[derive(Clone, Debug)]
 pub struct SealInventory {
-    /// In the order of the seal configuration.
+    /// The seal keys, in the order of the seal configuration.
     pub keys: Vec<ReportedKey>,
     /// The header of the root key.
     pub root_key: ValueHeader,

@@ -12,19 +12,17 @@ const DIRECT_WRAP_UNSUPPORTED: &str = "the seal does not support it";
 pub trait SealWrap: Send + Sync + 'static {
     /// Wraps barrier ciphertext, bound to `path`, under a data key that the HSM has wrapped.
     async fn wrap(&self, path: &str, barrier_ciphertext: &[u8]) -> Result<Vec<u8>, BarrierError>;
-    /// Gives back the barrier ciphertext of an envelope that [`SealWrap::wrap`] made for the same `path`; anything else
-    /// is `Damaged`.
+    /// Returns the barrier ciphertext in an envelope that [`SealWrap::wrap`] created for the same `path`. Any other input fails with `Damaged`.
     async fn unwrap(&self, path: &str, envelope: &[u8]) -> Result<Bytes, BarrierError>;
-    /// Has the HSM itself encrypt barrier ciphertext, bound to `path`; for short values.
+    /// Encrypts barrier ciphertext in the HSM itself, bound to `path`. Only for short values.
     async fn hsm_seal(
         &self,
         path: &str,
         barrier_ciphertext: &[u8],
     ) -> Result<Vec<u8>, BarrierError>;
-    /// Gives back the barrier ciphertext of what [`SealWrap::hsm_seal`] made for the same `path`; anything else is
-    /// `Damaged`.
+    /// Decrypts, in the HSM, a result of [`SealWrap::hsm_seal`] for the same `path`, and returns the barrier ciphertext. Any other input fails with `Damaged`.
     async fn hsm_open(&self, path: &str, sealed: &[u8]) -> Result<Bytes, BarrierError>;
-    /// Has the HSM itself encrypt barrier ciphertext of any length, bound to `path`.
+    /// Encrypts barrier ciphertext of any length in the HSM itself, bound to `path`.
     async fn wrap_direct(
         &self,
         _path: &str,
@@ -34,7 +32,7 @@ pub trait SealWrap: Send + Sync + 'static {
             DIRECT_WRAP_UNSUPPORTED.to_owned(),
         ))
     }
-    /// Has the HSM decrypt what [`SealWrap::wrap_direct`] returned for the same `path`; anything else is `Damaged`.
+    /// Decrypts, in the HSM, a result of [`SealWrap::wrap_direct`] for the same `path`. Any other input fails with `Damaged`.
     async fn unwrap_direct(&self, _path: &str, _stored: &[u8]) -> Result<Bytes, BarrierError> {
         Err(BarrierError::Damaged)
     }
@@ -42,17 +40,17 @@ pub trait SealWrap: Send + Sync + 'static {
     fn is_direct(&self, _stored: &[u8]) -> bool {
         false
     }
-    /// Why the cluster's seals cannot be used for direct seal wrap; `None`: they can. Does not call the HSM.
+    /// The reason why the cluster's seals do not support direct seal wrap, or `None` if they do. Does not call the HSM.
     fn direct_refusal(&self) -> Option<String> {
         Some(DIRECT_WRAP_UNSUPPORTED.to_owned())
     }
-    /// Version of the HSM key that `stored` says it was wrapped by; `None`: it is not wrapped. Does not ask the HSM.
+    /// The seal key version in the header of `stored`, or `None` if it is not seal-wrapped. Does not call the HSM.
     fn wrapped_by(&self, stored: &[u8]) -> Option<u32>;
-    /// Whether `stored` was wrapped while one of several seals was away. Does not ask the HSM.
+    /// Whether `stored` was wrapped while one of several seals was unavailable. Does not call the HSM.
     fn is_partial(&self, _stored: &[u8]) -> bool {
         false
     }
-    /// Whether this node has no key that opens `stored`, as opposed to an HSM that is unavailable. Does not ask the HSM.
+    /// Whether this node has no key that decrypts `stored`, as opposed to an unavailable HSM. Does not call the HSM.
     fn lacks_key_for(&self, _stored: &[u8]) -> bool {
         false
     }

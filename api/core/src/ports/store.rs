@@ -17,7 +17,7 @@ pub struct VersionedValue {
     pub value: Bytes,
 }
 
-/// What a stored key must look like for a batch to be applied.
+/// The state that a stored key must have for a batch to be applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precondition {
     /// No value is stored under the key.
@@ -26,48 +26,47 @@ pub enum Precondition {
     ModIndex(u64),
 }
 
-/// All-or-nothing change of the key space: one log entry.
+/// An atomic change of the key space, stored as one log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredBatch {
-    /// Names the request; the same id is applied at most once, however often it is sent. All zeros names no request: it is applied each time.
+    /// The idempotency key: a batch with this ID is applied at most once, however often it is sent. A batch whose ID is all zeros is applied every time.
     pub request_id: [u8; 16],
-    /// A log index that was committed when the request was first seen. The batch is refused so far behind it that an earlier copy may
-    /// be forgotten.
+    /// A log index that was committed when the request was first seen. The batch is rejected if it arrives so long after this index that the record of an earlier copy may have been dropped.
     pub seen_at: u64,
-    /// Conditions; any that fails rejects the whole batch.
+    /// The preconditions. If any fails, the whole batch is rejected.
     pub checks: Vec<(Vec<u8>, Precondition)>,
     /// Keys and their new values.
     pub puts: Vec<(Vec<u8>, Bytes)>,
     /// Keys to remove; removing an absent key is not an error.
     pub deletes: Vec<Vec<u8>>,
-    /// What the request is answered with, as ciphertext; empty: nothing. It is remembered as long as the id, if the batch is applied.
+    /// The encrypted response to the request, or empty for none. If the batch is applied, the response is retained for as long as the request ID.
     pub answer: Bytes,
 }
 
 /// A batch that was applied, now or earlier.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// Log index at which it was.
+    /// The log index at which the batch was applied.
     pub index: u64,
-    /// `Some`: it was applied before, under the same request id. This is the answer that came with it then.
+    /// The original response, if a batch with the same request ID was applied earlier. `None` if this batch was the first.
     pub first: Option<Bytes>,
 }
 
-/// What came of a request that was seen before. `Answer` is ciphertext in the store and plaintext above it.
+/// The recorded outcome of an earlier request. `Response` is ciphertext in the store, and plaintext in the layers above.
 #[derive(Clone, PartialEq, Eq)]
-pub enum IdempotencyRecord<Answer = Bytes> {
-    /// Its batch was applied.
+pub enum IdempotencyRecord<Response = Bytes> {
+    /// The request's batch was applied.
     Applied {
-        /// Log index at which it was.
+        /// The log index at which the batch was applied.
         index: u64,
-        /// The answer that came with it.
-        answer: Answer,
+        /// The response that was stored with the batch.
+        answer: Response,
     },
-    /// A condition of its batch did not hold.
+    /// A precondition of the request's batch failed.
     CheckFailed,
 }
 
-impl<Answer> fmt::Debug for IdempotencyRecord<Answer> {
+impl<Response> fmt::Debug for IdempotencyRecord<Response> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Applied { index, .. } => write!(f, "Applied({index})"),
@@ -76,10 +75,10 @@ impl<Answer> fmt::Debug for IdempotencyRecord<Answer> {
     }
 }
 
-/// Why the store did not do what it was asked.
+/// Why a store operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// Nothing was written; the leader (if known) should be asked instead.
+    /// Nothing was written: the request should go to the leader, if one is known.
     #[error("this node is not the leader")]
     NotLeader,
     /// Nothing was written or read: there is no leader, or it cannot reach a quorum.
@@ -93,32 +92,33 @@ pub enum StoreError {
     NoRoom,
     /// Nothing was written: the batch is larger than an entry may be.
     #[error(
-        "put failed due to value being too large; got {len} bytes, max: {max} bytes (the storage stanza's max_entry_size)"
+        "put failed due to value being too large; got {len} bytes, max: {max} bytes \
+         (the storage stanza's max_entry_size)"
     )]
     TooLarge {
-        /// Encoded size, bytes.
+        /// The encoded size, in bytes.
         len: usize,
-        /// Limit, bytes.
+        /// The limit, in bytes.
         max: usize,
     },
-    /// Nothing was written: a condition of the batch did not hold.
+    /// Nothing was written: a precondition of the batch failed.
     #[error("a precondition of the write failed")]
     CheckFailed,
-    /// Nothing was written or read: a restore has replaced all data, and with it the keys that this store was opened by.
+    /// Nothing was written or read: a restore has replaced all data, including the keys that this store was opened with.
     #[error("the data has just been replaced by a snapshot restore")]
     Superseded,
-    /// Nothing was written: only replication changes that value here.
+    /// Nothing was written: on a DR secondary, only replication may change that value.
     #[error("the cluster has become a DR secondary and accepts no writes")]
     Secondary,
-    /// The write may or may not be applied later.
+    /// The outcome is unknown: the write may or may not be applied later.
     #[error("the outcome of the write is unknown")]
     Unknown,
-    /// The node cannot go on; details are in its log.
+    /// The node cannot continue. The details are in its log.
     #[error("storage failed: {0}")]
     Fatal(String),
 }
 
-/// Looks at a stored key and says what comes next: the following one, the first that sorts after the given bytes, or nothing more.
+/// Receives a stored key and steers the walk: `Continue(None)` goes to the next key, `Continue(Some(bytes))` skips to the first key that sorts after `bytes`, and `Break` stops.
 pub type KeyVisitor = Box<dyn FnMut(&[u8]) -> ControlFlow<(), Option<Vec<u8>>> + Send>;
 
 /// A key that was written or deleted, and whether it exists afterwards.
@@ -165,14 +165,13 @@ pub trait Store: Send + Sync + 'static {
         limit: usize,
     ) -> Result<Vec<Bytes>, StoreError>;
 
-    /// Shows `visit` the keys that start with `prefix`, in byte order and all as of one moment, on a thread that may wait for the disk.
-    /// It goes on until `visit` ends it, also when nobody waits for it any more.
+    /// Calls `visitor` with the keys that start with `prefix`, in byte order and from one consistent view, on a thread that may block on disk I/O. The walk continues until `visitor` stops it, even if the future is dropped.
     async fn walk(&self, prefix: &[u8], visitor: KeyVisitor) -> Result<(), StoreError>;
 
-    /// Replicates and applies `batch`, unless its request id shows that this was done before. Only the leader can.
+    /// Replicates and applies `batch`, unless a batch with its request ID was applied before. Works only on the leader.
     async fn commit(&self, batch: StoredBatch, deadline: Instant) -> Result<Committed, StoreError>;
 
-    /// As [`Store::commit`], whatever [`Store::max_entry_size`] is: for the server's own work, which must not stall.
+    /// Like [`Store::commit`], but ignores [`Store::max_entry_size`]. For the server's own maintenance, which must not stall.
     async fn commit_maintenance(
         &self,
         batch: StoredBatch,
@@ -181,16 +180,15 @@ pub trait Store: Send + Sync + 'static {
         self.commit(batch, deadline).await
     }
 
-    /// The largest encoded batch that [`Store::commit`] takes, bytes.
+    /// The size of the largest encoded batch that [`Store::commit`] accepts, in bytes.
     fn max_entry_size(&self) -> usize {
         usize::MAX
     }
 
-    /// What came of the batch with this request id, as far as this node has applied; `None`: it knows of none. On a leader that means
-    /// that there is none, or that it is in flight on this very node.
+    /// The idempotency record of this request ID in this node's applied state. On a leader, `None` means that there is no such batch, or that it is in flight on this node.
     async fn outcome(&self, request_id: [u8; 16]) -> Result<Option<IdempotencyRecord>, StoreError>;
 
-    /// The log indexes and answers of up to `limit` remembered batches after `index`, in order. An answer may be empty.
+    /// The log indexes and responses of up to `limit` idempotency records after `index`, in order. A response may be empty.
     async fn responses_after(
         &self,
         index: u64,
@@ -200,15 +198,15 @@ pub trait Store: Send + Sync + 'static {
         Ok(Vec::new())
     }
 
-    /// Log index of the last write of `key`, without reading its value.
+    /// The log index of the last write of `key`, without reading its value.
     async fn mod_index(&self, key: &[u8]) -> Result<Option<u64>, StoreError> {
         Ok(self.get(key).await?.map(|stored| stored.mod_index))
     }
 
-    /// A hint: the caller keeps the value under `key` in memory itself, and will ask only for [`Store::mod_index`].
+    /// Hints that the store need not cache the value under `key`: the caller caches it, and will only call [`Store::mod_index`].
     fn release(&self, key: &[u8]);
 
-    /// As [`Store::commit`], on any node: one that does not lead has the leader commit the batch.
+    /// Like [`Store::commit`], but works on any node: a follower forwards the batch to the leader.
     async fn commit_anywhere(
         &self,
         batch: StoredBatch,
@@ -222,19 +220,18 @@ pub trait Store: Send + Sync + 'static {
         Ok(Box::new(NoopKeyWatch))
     }
 
-    /// Log index this node has applied. Asked for with every request: cheap.
+    /// This node's applied index. Must be cheap: every request calls it.
     fn applied(&self) -> u64;
 
-    /// Log index up to which this node knows entries to be committed: what is sent from now on comes behind it. Cheap.
+    /// The commit index as far as this node knows. Anything proposed from now on gets a higher index. Cheap.
     fn committed(&self) -> u64;
 
-    /// The term in which this node leads as far as it knows; `None`: it does not. Cheap.
+    /// The term in which this node believes that it is the leader, or `None` if it is not the leader. Cheap.
     fn leading_term(&self) -> Option<u64>;
 
-    /// Returns if no other node has led since this one began to lead in `term`: whatever was decided on this node's state before the
-    /// call is then as good as decided on linearized state.
+    /// Confirms that no other node has been the leader since this one took over in `term`. Decisions based on this node's state before the call are then as valid as those based on linearized state.
     ///
     /// # Errors
-    /// `NotLeader` when another node has led, or may have; `NoQuorum` when nobody can tell before `deadline`.
+    /// `NotLeader` if another node has been the leader, or may have been; `NoQuorum` if that cannot be determined before `deadline`.
     async fn confirm_leader(&self, term: u64, deadline: Instant) -> Result<(), StoreError>;
 }

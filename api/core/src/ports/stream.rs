@@ -10,15 +10,15 @@ use futures_util::TryStreamExt as _;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::{BodyExt as _, Empty, StreamBody, combinators::UnsyncBoxBody};
 
-/// Any error, as bodies have it.
+/// The error type of HTTP bodies.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Bytes of any length on their way, such as a snapshot: a body of HTTP, whatever gives it.
+/// A type-erased, streamed HTTP body of any length, such as a snapshot.
 #[derive(Debug)]
 pub struct BodyStream(UnsyncBoxBody<Bytes, BoxError>);
 
 impl BodyStream {
-    /// What `body` gives.
+    /// Wraps `body`.
     pub fn new<B>(body: B) -> Self
     where
         B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
@@ -26,14 +26,14 @@ impl BodyStream {
         Self(body.map_err(Into::into).boxed_unsync())
     }
 
-    /// The chunks of `stream`, one after the other.
+    /// Creates a body from the chunks of `stream`.
     pub fn from_stream<E: Into<BoxError>>(
         stream: impl futures_util::Stream<Item = Result<Bytes, E>> + Send + 'static,
     ) -> Self {
         Self::new(StreamBody::new(stream.map_ok(Frame::data)))
     }
 
-    /// Nothing.
+    /// Creates an empty body.
     #[must_use]
     pub fn empty() -> Self {
         Self::new(Empty::new())

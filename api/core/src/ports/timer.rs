@@ -22,7 +22,7 @@ pub struct TimerGuard {
 }
 
 impl Timer {
-    /// `name` is dotted, and `help` is its description for operators.
+    /// Creates a timer. `name` is the dotted metric name, and `help` is its description for operators.
     #[must_use]
     pub const fn new(name: &'static str, help: &'static str) -> Self {
         Self {
@@ -44,7 +44,7 @@ impl Timer {
         self.histogram();
     }
 
-    /// Measures until the result is dropped.
+    /// Starts a measurement that ends when the guard is dropped.
     pub fn start(&'static self) -> TimerGuard {
         TimerGuard {
             timer: self,
@@ -52,7 +52,7 @@ impl Timer {
         }
     }
 
-    /// Records `count` operations that each took `time`.
+    /// Records `count` operations that each took `duration`.
     pub fn record(&self, duration: Duration, count: usize) {
         if count > 0 {
             self.histogram().record_many(duration.as_secs_f64(), count);

@@ -1,6 +1,6 @@
 //! What the members of a cluster report about [feature levels](strongroom_kit::feature), and which level that allows.
 
-/// The active level, and every member's response to a question asked just now.
+/// The active feature level, and the levels that each member has just reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FeatureLevels {
     /// The level that the cluster runs at.
@@ -12,15 +12,15 @@ pub struct FeatureLevels {
 /// One member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberLevels {
-    /// The operator's name for it.
+    /// The `node_id` of the member.
     pub node_id: String,
-    /// The version that it last announced.
+    /// The software version that the member last announced.
     pub version: String,
-    /// `None`: it did not respond.
+    /// The levels that the member reported, or `None` if it did not respond.
     pub levels: Option<ReportedLevels>,
 }
 
-/// A member's own response.
+/// The feature levels that a member reports about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReportedLevels {
     /// The lowest level that it supports.
@@ -41,34 +41,37 @@ impl FeatureLevels {
         lowest.unwrap_or(self.active).max(self.active)
     }
 
-    /// Checks that every member supports `level`. One that did not respond might not.
+    /// Checks that every member supports `level`. A member that did not respond fails the check.
     ///
     /// # Errors
-    /// A message for the operator that names each member in the way.
+    /// A message for the operator that names each member that fails the check.
     pub fn check_support(&self, level: u32) -> Result<(), String> {
-        let obstacle = |member: &MemberLevels| match member.levels {
+        let describe_blocker = |member: &MemberLevels| match member.levels {
             None => Some(format!(
-                "{} does not respond (start and unseal it, or remove it with `operator raft remove-peer`)",
+                "{} does not respond (start and unseal it, or remove it with \
+                 `operator raft remove-peer`)",
                 member.node_id
             )),
-            Some(ReportedLevels { min, max, .. }) => (!(min..=max).contains(&level))
-                .then(|| format!("{} supports levels {min} to {max}", member.node_id)),
+            Some(ReportedLevels { min, max, .. }) if (min..=max).contains(&level) => None,
+            Some(ReportedLevels { min, max, .. }) => {
+                Some(format!("{} supports levels {min} to {max}", member.node_id))
+            }
         };
-        let obstacles: Vec<_> = self.members.iter().filter_map(obstacle).collect();
-        if obstacles.is_empty() {
+        let blockers: Vec<_> = self.members.iter().filter_map(describe_blocker).collect();
+        if blockers.is_empty() {
             return Ok(());
         }
         Err(format!(
             "every node must support feature level {level}: {}",
-            obstacles.join("; ")
+            blockers.join("; ")
         ))
     }
 
     /// The members that are not known to have recorded the active level.
     #[must_use]
     pub fn unconfirmed(&self) -> Vec<&str> {
-        let members = self.members.iter();
-        members
+        self.members
+            .iter()
             .filter(|member| {
                 member
                     .levels

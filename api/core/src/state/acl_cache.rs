@@ -1,8 +1,8 @@
-//! Compiled ACLs, each with the rows that it was compiled from, so that a change of any other policy, entity or group leaves it valid.
+//! A cache of compiled ACLs. Each entry records the rows that it was compiled from, so a change to any other policy, entity or group leaves it valid.
 //!
 //! Invariants
-//! - An entry is used only after its [`AclSources`] were compared with what is stored. So none is ever invalidated.
-//! - An ACL is large, and stays in memory only as long as a cached token has it.
+//! - An entry is used only after its [`AclSources`] have been compared with storage, so entries never need to be invalidated.
+//! - An ACL is large, so it stays in memory only while a cached token refers to it.
 
 use std::sync::{Arc, Weak};
 
@@ -11,19 +11,19 @@ use quick_cache::{OptionsBuilder, Weighter, sync::Cache};
 use super::{namespaces::Namespace, policy::Acl};
 use crate::storage::{Storage, StorageError};
 
-/// Memory for the entries, without their ACLs.
+/// The capacity of the cache, not counting the ACLs themselves.
 const CACHE_BYTES: u64 = 32 << 20;
-/// What an entry, and a key or name in it, takes besides its text, roughly.
+/// The approximate memory overhead of an entry, and of each key or name in it.
 const ENTRY_OVERHEAD_BYTES: usize = 512;
 const ITEM_OVERHEAD_BYTES: usize = 48;
 
 /// Namespace, entity ID and policy names of a token: all that its ACL depends on besides [`AclSources`].
 pub(super) type AclCacheKey = (Namespace, String, Vec<String>);
 
-/// The stored keys that were read.
+/// The stored keys that were read to compile an ACL.
 #[derive(Default)]
 pub(super) struct AclSources {
-    /// With the log index of their last write.
+    /// The keys that existed, each with the log index of its last write.
     present: Vec<(Vec<u8>, u64)>,
     absent: Vec<Vec<u8>>,
 }
@@ -57,10 +57,10 @@ impl AclSources {
     }
 }
 
-/// What policies and identity allow a token.
+/// The compiled rules of a token's own policies and its identity policies.
 pub(super) struct CompiledAcl {
     pub(super) sources: Arc<AclSources>,
-    /// `None`: its entity is deleted or disabled.
+    /// `None` if the token's entity is deleted or disabled.
     pub(super) acl: Option<Arc<Acl>>,
     pub(super) identity_policies: Arc<[String]>,
 }
@@ -85,7 +85,7 @@ impl Weighter<AclCacheKey, CachedAcl> for AclWeighter {
     }
 }
 
-/// See the module's description.
+/// Compiled ACLs by namespace, entity and token policies.
 pub(super) struct AclCache(Cache<AclCacheKey, CachedAcl, AclWeighter>);
 
 impl Default for AclCache {
@@ -108,7 +108,7 @@ impl Default for AclCache {
 }
 
 impl AclCache {
-    /// The last ACL that was compiled for `whose`. It may be outdated.
+    /// The last ACL that was compiled for `key`. It may be outdated.
     pub(super) fn get(&self, key: &AclCacheKey) -> Option<CompiledAcl> {
         let cached = self.0.get(key)?;
         Some(CompiledAcl {

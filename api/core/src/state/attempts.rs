@@ -9,11 +9,11 @@ use zeroize::Zeroizing;
 
 use crate::{message::pgp::PgpKey, ports::ShamirConfig};
 
-/// Shares that have come so far for one purpose.
+/// The key shares submitted so far for one operation.
 pub(crate) struct ShareCollection {
-    /// Tells this collection from the next, so that nobody's share ends up in another one than it was meant for. Not secret.
+    /// Identifies this collection, so that a share is never added to a later one than it was meant for. Not secret.
     pub(crate) nonce: String,
-    /// Different ones, fewer than are needed.
+    /// Distinct shares, fewer than the threshold.
     pub(crate) shares: Vec<Zeroizing<Vec<u8>>>,
 }
 
@@ -29,7 +29,7 @@ impl ShareCollection {
         self.shares.len()
     }
 
-    /// Takes a share; one that is there already counts once. `Some`: these are enough, and none is left here.
+    /// Adds a share, ignoring duplicates. Once `threshold` is reached, removes and returns all shares.
     pub(crate) fn add_share(
         &mut self,
         share: Zeroizing<Vec<u8>>,
@@ -39,30 +39,33 @@ impl ShareCollection {
         if !self.shares.iter().any(is_duplicate) {
             self.shares.push(share);
         }
-        (self.shares.len() >= threshold).then(|| std::mem::take(&mut self.shares))
+        if self.shares.len() < threshold {
+            return None;
+        }
+        Some(std::mem::take(&mut self.shares))
     }
 
-    /// Nothing was wrong with `shares`: the last one again is enough.
+    /// Puts `shares` back after a failure that they did not cause, so that only the last one must be submitted again.
     pub(crate) fn restore_all_but_last(&mut self, mut shares: Vec<Zeroizing<Vec<u8>>>) {
         shares.pop();
         self.shares = shares;
     }
 }
 
-/// Everything that operators are at, as far as this node knows.
+/// The operations in progress on this node that collect key shares from operators.
 #[derive(Default)]
 pub struct OperatorAttempts {
     pub(crate) root_token: AttemptSlot<GenerateTokenParams>,
-    /// To generate a DR operation token.
+    /// The attempt to generate a DR operation token.
     pub(crate) operation_token: AttemptSlot<GenerateTokenParams>,
-    /// To replace the operators' key.
+    /// The attempt to replace the unseal key or recovery key.
     pub(crate) rekey: AttemptSlot<RekeyParams>,
-    /// To replace the root key.
+    /// The attempt to replace the root key.
     pub(crate) root_key_rotation: AttemptSlot<RekeyParams>,
 }
 
 impl OperatorAttempts {
-    /// Ends them and wipes the shares: another node leads.
+    /// Cancels all attempts and zeroizes their shares. Called when another node is the leader.
     pub async fn cancel_all(&self) {
         self.root_token.cancel().await;
         self.operation_token.cancel().await;
@@ -71,10 +74,10 @@ impl OperatorAttempts {
     }
 }
 
-/// The attempt of one kind that this node knows of, if any.
-pub(crate) struct AttemptSlot<Wanted>(pub(crate) Mutex<AttemptSlotState<Wanted>>);
+/// Holds at most one attempt of one kind.
+pub(crate) struct AttemptSlot<Params>(pub(crate) Mutex<AttemptSlotState<Params>>);
 
-impl<Wanted> Default for AttemptSlot<Wanted> {
+impl<Params> Default for AttemptSlot<Params> {
     fn default() -> Self {
         Self(Mutex::new(AttemptSlotState {
             attempt: None,
@@ -83,45 +86,45 @@ impl<Wanted> Default for AttemptSlot<Wanted> {
     }
 }
 
-impl<Wanted> AttemptSlot<Wanted> {
+impl<Params> AttemptSlot<Params> {
     pub(crate) async fn cancel(&self) {
         self.0.lock().await.attempt = None;
     }
 }
 
-pub(crate) struct AttemptSlotState<Wanted> {
-    pub(crate) attempt: Option<OperatorAttempt<Wanted>>,
-    /// When shares were last found to be wrong.
+pub(crate) struct AttemptSlotState<Params> {
+    pub(crate) attempt: Option<OperatorAttempt<Params>>,
+    /// When a set of shares was last rejected as wrong.
     pub(crate) last_rejected_at: Option<Instant>,
 }
 
-pub(crate) struct OperatorAttempt<Wanted> {
+pub(crate) struct OperatorAttempt<Params> {
     pub(crate) collected_shares: ShareCollection,
     pub(crate) is_authenticated: bool,
-    /// When it was begun, or got its last share.
+    /// When the attempt was started or last received a share.
     pub(crate) last_activity_at: Instant,
-    pub(crate) params: Wanted,
+    pub(crate) params: Params,
 }
 
-/// What an attempt is to give.
+/// The parameters of an attempt to generate a root token or a DR operation token.
 pub(crate) struct GenerateTokenParams {
     pub(crate) encoding: TokenEncoding,
-    /// Whether all others shall end.
+    /// Whether all other root tokens are revoked.
     pub(crate) revoke_others: bool,
-    /// Of the cluster's DR role when the attempt began.
+    /// The generation of the cluster's DR role when the attempt started.
     pub(crate) dr_generation: u64,
 }
 
-/// What the token is given out under.
+/// How the generated token is protected in the response.
 pub(crate) enum TokenEncoding {
-    /// As long as a token.
+    /// A one-time pad with the length of a token.
     Otp(Zeroizing<String>),
     Pgp(Box<PgpKey>),
 }
 
-/// What an attempt is to give.
+/// The parameters of a rekey attempt.
 pub(crate) struct RekeyParams {
-    /// Of the new key.
+    /// How the new key is split.
     pub(crate) shamir_config: ShamirConfig,
     /// One for each share, or none.
     pub(crate) pgp_keys: Vec<PgpKey>,
@@ -130,7 +133,7 @@ pub(crate) struct RekeyParams {
     pub(crate) unverified_key: Option<UnverifiedKey>,
 }
 
-/// A new key whose shares were given out and do not count yet.
+/// A new key whose shares have been issued. It takes effect only after they are verified.
 pub(crate) struct UnverifiedKey {
     pub(crate) key: Zeroizing<Vec<u8>>,
     pub(crate) collected_shares: ShareCollection,

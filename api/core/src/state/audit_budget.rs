@@ -1,4 +1,4 @@
-//! Bounds how many requests without a valid token a node audits. Anybody can send those, and a full audit device stops the node.
+//! Limits how many requests without a valid token a node audits. Any client can send those, and a full audit device stops the node.
 //!
 //! Each client address has a budget of its own, so that one address cannot hide the others.
 
@@ -14,7 +14,7 @@ use crate::message::client::client_network;
 
 const SUPPRESSED_METRIC: &str = "strongroom.audit_suppressed_total";
 
-/// A burst of requests, and the time after which one more is allowed.
+/// A token bucket: `burst` requests at once, and one more every `interval_ms`.
 struct AuditRateLimit {
     burst: u64,
     interval_ms: u64,
@@ -30,27 +30,28 @@ const PER_NODE: AuditRateLimit = AuditRateLimit {
 };
 
 impl AuditRateLimit {
-    /// A budget is the time at which it is full again. Returns that time after one more request; `None` if the budget is exhausted.
+    /// Spends one request of a budget, which is represented by the time at which it is full again. Returns the new time, or `None` if the budget is exhausted.
     fn spend(&self, full_at_ms: u64, now_ms: u64) -> Option<u64> {
         let max_full_at_ms = now_ms.saturating_add(self.burst * self.interval_ms);
-        // Later than that only if the clock was set back.
+        // `full_at_ms` exceeds this bound only if the clock was set back.
         let is_valid = full_at_ms <= max_full_at_ms.saturating_add(self.interval_ms);
         let start_ms = if is_valid {
             full_at_ms.max(now_ms)
         } else {
             now_ms
         };
-        Some(start_ms.saturating_add(self.interval_ms)).filter(|full_at| *full_at <= max_full_at_ms)
+        let new_full_at_ms = start_ms.saturating_add(self.interval_ms);
+        (new_full_at_ms <= max_full_at_ms).then_some(new_full_at_ms)
     }
 }
 
-/// See the module's description.
+/// The rate limits on audit records of unauthenticated requests, per client address and per node.
 pub(crate) struct AuditBudget(Mutex<AuditBudgetState>);
 
 #[derive(Default)]
 struct AuditBudgetState {
     node_full_at_ms: u64,
-    /// Only budgets that are not full, which the node's rate keeps to a few thousand.
+    /// Holds only budgets that are not full. The node's rate limit bounds them to a few thousand.
     full_at_ms_by_address: HashMap<IpAddr, u64>,
     suppressed: u64,
 }
@@ -66,7 +67,7 @@ impl Default for AuditBudget {
 }
 
 impl AuditBudget {
-    /// `None` if a request from `address` is not to be audited; otherwise how many were not since the last one that was.
+    /// Returns `None` if a request from `address` must not be audited. Otherwise returns the number of requests suppressed since the last audited one.
     pub(crate) fn try_acquire(&self, address: IpAddr, now_ms: u64) -> Option<u64> {
         let address = client_network(address);
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -75,6 +76,7 @@ impl AuditBudget {
             .get(&address)
             .copied()
             .unwrap_or_default();
+
         let updated = PER_ADDRESS
             .spend(address_full_at_ms, now_ms)
             .zip(PER_NODE.spend(state.node_full_at_ms, now_ms));
@@ -83,6 +85,7 @@ impl AuditBudget {
             counter!(SUPPRESSED_METRIC).increment(1);
             return None;
         };
+
         state
             .full_at_ms_by_address
             .retain(|_, full_at| *full_at > now_ms);

@@ -1,8 +1,8 @@
-//! Autopilot's settings: stored behind the barrier, so the same on every node.
+//! The autopilot configuration. It is stored behind the barrier, so it is the same on every node.
 //!
 //! Invariants
-//! - One entry, rewritten as a whole; what was never set has Vault's defaults.
-//! - Durations are stored as whole seconds; an entry of a version this program does not know is refused.
+//! - It is one entry, rewritten as a whole. Settings that were never set have Vault's defaults.
+//! - Durations are stored as whole seconds. An entry with an unknown version is rejected.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,23 +14,23 @@ use crate::{
 const PATH: &str = "core/raft/autopilot";
 const ENTRY_VERSION: u32 = 1;
 
-/// Settings of autopilot. Times are seconds.
+/// The autopilot configuration. Durations are in seconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AutopilotConfig {
     version: u32,
-    /// Whether nodes that were silent for long are removed.
+    /// Whether dead servers are removed automatically.
     pub cleanup_dead_servers: bool,
-    /// How long.
+    /// The time without contact after which a server is dead.
     pub dead_server_last_contact_threshold: u64,
-    /// A node silent for longer is not healthy.
+    /// The time without contact after which a server is unhealthy.
     pub last_contact_threshold: u64,
-    /// A node that lacks more entries is not healthy.
+    /// The number of log entries that a server may lag behind before it is unhealthy.
     pub max_trailing_logs: u64,
-    /// Voters that must stay when silent ones are removed.
+    /// The minimum number of voters that must remain when dead servers are removed.
     pub min_quorum: u64,
-    /// How long a node must be healthy to get a vote.
+    /// How long a server must be healthy before it becomes a voter.
     pub server_stabilization_time: u64,
-    /// Whether nodes of a new version are treated like all others.
+    /// Whether upgrade migrations are disabled, so that servers with a new version are treated like all others.
     pub disable_upgrade_migration: bool,
 }
 
@@ -50,7 +50,7 @@ impl Default for AutopilotConfig {
 }
 
 impl AutopilotConfig {
-    /// What is stored, and what to expect of the entry when it is written again.
+    /// Returns the stored configuration, and the precondition for replacing it.
     ///
     /// # Errors
     /// `Malformed` for an entry that does not parse or is of another version.
@@ -65,7 +65,7 @@ impl AutopilotConfig {
         Ok((config, Precondition::ModIndex(entry.mod_index)))
     }
 
-    /// The change that stores it in place of what `expect` stands for.
+    /// The batch that stores this configuration if `precondition` still holds.
     #[expect(
         clippy::expect_used,
         reason = "numbers and booleans always encode; an empty entry would be unreadable for ever"

@@ -1,7 +1,6 @@
-//! Who holds a token and what it may do: checks its ancestors, and compiles its policies and its entity's into a [`EffectivePolicies`].
+//! Authenticates a token: checks its ancestors, and compiles its own policies and its entity's into [`EffectivePolicies`].
 //!
-//! Invariant: a token is worth nothing without those above it, or without its namespace. Its policies are that namespace's, and
-//! their paths begin there.
+//! Invariant: a token is valid only while its ancestors and its namespace exist. Its policies belong to that namespace, and their paths are relative to it.
 
 use std::sync::Arc;
 
@@ -24,30 +23,30 @@ use crate::{
     storage::{Batch, Storage, StorageError},
 };
 
-/// Times a change in between is followed.
+/// How often loading a token's policies is attempted while concurrent changes interfere.
 const MAX_ATTEMPTS: usize = 16;
-/// Most rows of groups that a login is conditional on one by one: they take a third of the default `max_entry_size`.
+/// The maximum number of group rows with individual preconditions in a login's batch. That many take a third of the default `max_entry_size`.
 const MAX_GROUP_CONDITIONS: usize = 1536;
 
 impl Core {
-    /// Stored key whose last write is the last change of rights.
+    /// The stored key whose `mod_index` is the policy version: the index of the last change that can affect capabilities.
     pub(crate) fn policy_version_key(&self) -> Result<&[u8], ApiError> {
         self.policies().version_key(self.storage())
     }
 
-    /// The policy of this name, if there is one.
+    /// Reads the policy with this name, if it exists.
     pub(crate) async fn read_policy(
         &self,
         namespace: &Namespace,
         name: &str,
     ) -> Result<Option<Arc<AclPolicy>>, ApiError> {
-        let (policies, sources) = (self.policies(), &mut AclSources::default());
-        policies
-            .read_policy(self.storage(), namespace, name, sources)
+        let mut sources = AclSources::default();
+        self.policies()
+            .read_policy(self.storage(), namespace, name, &mut sources)
             .await
     }
 
-    /// What the remembered token may do; `None`: it is not valid.
+    /// The effective policies of a cached token, or `None` if the token is not valid.
     pub(crate) async fn effective_policies(
         &self,
         cached_token: &CachedToken,
@@ -59,6 +58,7 @@ impl Core {
         if is_independent_root(&cached_token.entry) {
             return Ok(Some(EffectivePolicies::root()));
         }
+
         if let Some(effective_policies) = cached_token.effective_policies.load_full()
             && effective_policies.policy_version == self.policies().version(self.storage()).await?
             && (effective_policies.valid_until_ms == 0
@@ -66,6 +66,7 @@ impl Core {
         {
             return Ok(Some(effective_policies));
         }
+
         let effective_policies =
             Box::pin(self.load_effective_policies(&cached_token.entry, now_ms)).await?;
         cached_token
@@ -74,7 +75,7 @@ impl Core {
         Ok(effective_policies)
     }
 
-    /// The same, read anew.
+    /// Like [`Core::effective_policies`], but ignores the result that is cached with the token.
     pub(crate) async fn load_effective_policies(
         &self,
         entry: &TokenEntry,
@@ -83,16 +84,18 @@ impl Core {
         if entry.is_expired(now_ms) {
             return Ok(None);
         }
-        let (storage, policies) = (self.storage(), self.policies());
+
+        let storage = self.storage();
+        let policies = self.policies();
         let cache_key = (
             entry.namespace.clone(),
             entry.entity_id.clone(),
             entry.policies.clone(),
         );
         let mut cached_acl = policies.acls.get(&cache_key);
+
         for _ in 0..MAX_ATTEMPTS {
-            // Only what was read without a change in between was ever true. Rows that exist prove that by their own log indexes, so a
-            // token with many groups does not have to outrun a stream of unrelated changes.
+            // Reads are consistent only if nothing changed between them. Rows that exist prove that by their own log indexes, so a token with many groups does not have to outrun a stream of unrelated changes.
             let version = policies.version(storage).await?;
             let mounts = self.mounts().current(storage).await?;
             let Some(until_ms) = ancestors_valid_until_ms(storage, &mounts, entry, now_ms).await?
@@ -102,6 +105,7 @@ impl Core {
                 }
                 continue;
             };
+
             let is_fresh = cached_acl.is_none();
             let compiled = match cached_acl.take() {
                 Some(compiled) => compiled,
@@ -114,6 +118,7 @@ impl Core {
                 cached_acl = Some(compiled);
                 continue;
             }
+
             if is_fresh || compiled.sources.are_unchanged(storage).await? {
                 policies.acls.insert(&cache_key, &compiled);
                 return Ok(compiled.acl.map(|acl| {
@@ -135,9 +140,12 @@ impl Core {
         mounts: &MountTable,
         entry: &TokenEntry,
     ) -> Result<CompiledAcl, ApiError> {
-        let (storage, namespace) = (self.storage(), &entry.namespace);
+        let storage = self.storage();
+        let namespace = &entry.namespace;
         let mut sources = AclSources::default();
-        let (mut subject, mut identity_policies) = (PolicySubject::default(), Vec::new());
+        let mut subject = PolicySubject::default();
+        let mut identity_policies = Vec::new();
+
         if !entry.entity_id.is_empty() {
             let mount = mounts.in_namespace(namespace).get("identity/");
             let mount = mount.ok_or(StorageError::Malformed("mount table"))?;
@@ -156,11 +164,13 @@ impl Core {
                     identity_policies: Arc::default(),
                 });
             };
+
             identity_policies.clone_from(&resolved_entity.policies);
-            // Who has barrier keys and a disk could else make anybody's entity a root.
+            // Otherwise an attacker with the barrier keys and disk access could give any entity root privileges.
             identity_policies.retain(|name| name != token::ROOT_POLICY);
             subject = resolved_entity.into();
         }
+
         let mut policies = Vec::new();
         for name in entry.policies.iter().chain(&identity_policies) {
             let policy = self
@@ -175,8 +185,7 @@ impl Core {
         })
     }
 
-    /// As [`to_batch`], for what a login has done in an identity store. Conditions on thousands of groups would not fit one Raft entry, so
-    /// they are checked here and replaced by one on the version of rights, which every change of a group writes.
+    /// Like [`to_batch`], for a login's changes to an identity store. Preconditions on thousands of groups would not fit in one Raft entry. They are checked here instead, and replaced by one on the policy version, which every group change bumps.
     pub(crate) async fn login_batch(
         &self,
         rows: &MountRows<'_>,
@@ -185,21 +194,23 @@ impl Core {
         if changes.reads.len() <= MAX_GROUP_CONDITIONS {
             return Ok(to_batch(rows, changes));
         }
+
         changes.reads.sort_unstable();
         changes.reads.dedup();
         let is_group_read = |(path, _): &(String, Option<u64>)| identity::is_group_path(path);
-        if changes
+        let group_read_count = changes
             .reads
             .iter()
             .filter(|read| is_group_read(read))
-            .count()
-            <= MAX_GROUP_CONDITIONS
-        {
+            .count();
+        if group_read_count <= MAX_GROUP_CONDITIONS {
             return Ok(to_batch(rows, changes));
         }
+
         let (groups, others): (Vec<_>, _) = changes.reads.into_iter().partition(is_group_read);
         changes.reads = others;
-        let (storage, key) = (self.storage(), self.policy_version_key()?);
+        let storage = self.storage();
+        let key = self.policy_version_key()?;
         let version = storage.mod_index(key).await?;
         for (path, mod_index) in groups {
             let key = storage.stored_key(&rows.full_path(&path))?;
@@ -207,13 +218,14 @@ impl Core {
                 return Err(ApiError::Overtaken);
             }
         }
+
         let mut batch = to_batch(rows, changes);
         let precondition = version.map_or(Precondition::Absent, Precondition::ModIndex);
         batch.check_stored(key.to_vec(), precondition);
         Ok(batch)
     }
 
-    /// Who holds `token`, if it is valid. Linearize first.
+    /// Returns the caller that `token` authenticates, or `None` if it is not valid. Linearize first.
     pub(crate) async fn authenticate_token(
         &self,
         token: &str,
@@ -225,7 +237,7 @@ impl Core {
         }
     }
 
-    /// The same for a token whose entry is known to be the current one.
+    /// Like [`Core::authenticate_token`], for a token whose cached entry is known to be current.
     pub(crate) async fn caller_for_token(
         &self,
         cached_token: CachedToken,
@@ -241,7 +253,7 @@ impl Core {
     }
 }
 
-/// When the first of the token's ancestors expires, 0 if none does; `None`: one of them, or its namespace, is gone.
+/// The earliest expiry time of the token's ancestors, or 0 if none expires. `None` if an ancestor or the token's namespace is gone.
 async fn ancestors_valid_until_ms(
     storage: &Storage,
     mounts: &MountTable,
@@ -251,18 +263,23 @@ async fn ancestors_valid_until_ms(
     if !mounts.is_alive(&entry.namespace) || entry.is_invalidated_by(&mounts.import.1) {
         return Ok(None);
     }
-    let (mut ancestor_id, mut until_ms, mut depth) = (entry.parent.clone(), 0, 0);
+
+    let mut ancestor_id = entry.parent.clone();
+    let mut until_ms = 0;
+    let mut depth = 0;
     while !ancestor_id.is_empty() {
         let ancestor = token::read(storage, &ancestor_id).await?;
         let Some(ancestor) = ancestor.filter(|ancestor| !ancestor.entry.is_expired(now_ms)) else {
             return Ok(None);
         };
+
         let expires_ms = ancestor.entry.expires_ms;
         until_ms = if until_ms == 0 || expires_ms == 0 {
             until_ms.max(expires_ms)
         } else {
             until_ms.min(expires_ms)
         };
+
         ancestor_id = ancestor.entry.parent;
         depth += 1;
         if depth > MAX_ANCESTORS {
@@ -272,7 +289,7 @@ async fn ancestors_valid_until_ms(
     Ok(Some(until_ms))
 }
 
-/// Whether the token may do everything, and nobody's change makes a difference but one of its own entry.
+/// Whether this is a root token whose validity and capabilities depend only on its own entry.
 fn is_independent_root(entry: &TokenEntry) -> bool {
     entry.is_root()
         && entry.namespace.is_root()

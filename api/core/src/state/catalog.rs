@@ -10,7 +10,7 @@ use strongroom_kit::{Endpoints, StorageWrite};
 /// The options of a mount.
 pub type MountOptions = BTreeMap<String, String>;
 
-/// What can be mounted. A program has one.
+/// The secrets engines and auth methods that can be mounted. Each program has exactly one catalog.
 pub trait EngineCatalog: Sync {
     /// The secrets engine for a mount of type `kind`.
     fn engine(&self, kind: &str, options: Option<&MountOptions>) -> Option<&'static Endpoints>;
@@ -27,7 +27,7 @@ pub trait EngineCatalog: Sync {
     /// The names of the database plugins.
     fn database_plugins(&self) -> Vec<&'static str>;
 
-    /// The folder of a KV mount that holds everything of version 2.
+    /// The folder of a KV mount that holds all data of KV version 2.
     fn kv_internal_folder(&self) -> &'static str;
 
     /// The folder in which each secret of KV version 2 has exactly one value.

@@ -1,4 +1,4 @@
-//! Everything that works on decrypted data; exists only while the node is unsealed.
+//! [`Core`]: the state that works on decrypted data. It exists only while the node is unsealed.
 
 use std::{sync::Arc, time::Instant};
 
@@ -18,12 +18,12 @@ use crate::{
     storage::Storage,
 };
 
-/// How clients know the cluster.
+/// The name and ID that the cluster reports to clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterIdentity {
-    /// For people.
+    /// The human-readable name.
     pub name: String,
-    /// UUID.
+    /// The cluster's UUID.
     pub id: String,
 }
 
@@ -34,11 +34,11 @@ pub struct Core {
     tokens: TokenCache,
     policies: PolicyCache,
     audit: AuditBroker,
-    /// There is something to clear away.
+    /// Wakes the background task that cleans up after revoked and expired tokens.
     sweep_requested: Notify,
-    /// Held by a request that others have overtaken.
+    /// Held by a request while it retries after a write conflict.
     conflict_lock: Mutex<()>,
-    /// Held while a use of a token is committed by itself.
+    /// Held while a token use is committed in a command of its own.
     token_use_lock: Mutex<()>,
     audit_budget: AuditBudget,
     attempts: OperatorAttempts,
@@ -47,7 +47,7 @@ pub struct Core {
 }
 
 impl Core {
-    /// A core on the node's replicated state, barrier and seal.
+    /// Creates a core on top of the node's replicated state, barrier and seal.
     pub fn new(
         store: Arc<dyn Store>,
         barrier: Arc<dyn Barrier>,
@@ -70,21 +70,21 @@ impl Core {
         }
     }
 
-    /// With the operator's limits for what mounts give out.
+    /// Sets the system-wide default and maximum lease TTLs.
     #[must_use]
     pub fn with_lease_limits(mut self, limits: LeaseLimits) -> Self {
         self.mounts = MountTableCache::new(limits);
         self
     }
 
-    /// With access to managed keys.
+    /// Enables managed keys.
     #[must_use]
     pub fn with_kms(mut self, kms: Arc<dyn Kms>) -> Self {
         self.kms = Some(kms);
         self
     }
 
-    /// Where managed keys are.
+    /// The HSMs that hold managed keys. Fails if this node has none configured.
     pub(crate) fn kms(&self) -> Result<&Arc<dyn Kms>, KmsError> {
         self.kms.as_ref().ok_or_else(|| {
             KmsError::bad_request(
@@ -93,19 +93,19 @@ impl Core {
         })
     }
 
-    /// Reads and writes of decrypted values.
+    /// The storage layer, which reads and writes plaintext values.
     #[must_use]
     pub fn storage(&self) -> &Storage {
         &self.storage
     }
 
-    /// The mount table.
+    /// The cache of the mount table.
     #[must_use]
     pub fn mounts(&self) -> &MountTableCache {
         &self.mounts
     }
 
-    /// The tokens.
+    /// The token cache.
     #[must_use]
     pub fn tokens(&self) -> &TokenCache {
         &self.tokens
@@ -117,8 +117,7 @@ impl Core {
         &self.audit
     }
 
-    /// Finds out whether this node can audit again, without a client's request: applies changes to the list of devices, and writes a test
-    /// record to those that fail. [`AuditBroker::is_failing`] has the result.
+    /// Checks, without a client request, whether this node can audit again: applies changes to the audit table, and writes a test record to each failing device. [`AuditBroker::is_failing`] reports the result.
     pub async fn retest_audit(&self, time_ms: u64) {
         match self.mounts.current(&self.storage).await {
             Ok(mounts) => self.audit.apply_table(mounts.audit.0, &mounts.audit.1),
@@ -135,10 +134,10 @@ impl Core {
         self.audit.retest(&record).await;
     }
 
-    /// Has this node's audit devices write down, as a request to `path`, what happened at `time_ms` while the node was sealed.
+    /// Audits an event that happened at `time_ms`, while the node was sealed, as a request to `path`.
     ///
     /// # Errors
-    /// Without a leader by `deadline`, or when the devices fail.
+    /// Fails if there is no leader by `deadline`, or if the audit devices fail.
     pub async fn audit_event(
         &self,
         path: &str,
@@ -159,17 +158,17 @@ impl Core {
         Ok(self.audit.log_request(&record).await?)
     }
 
-    /// The policies.
+    /// The policy cache.
     pub(crate) fn policies(&self) -> &PolicyCache {
         &self.policies
     }
 
-    /// For requests that keep overtaking one another: one after the other.
+    /// Serializes requests that keep conflicting with one another.
     pub(crate) async fn conflict_lock(&self) -> MutexGuard<'_, ()> {
         self.conflict_lock.lock().await
     }
 
-    /// Uses of tokens are committed one after the other, so that concurrent ones do not waste log entries.
+    /// Serializes the commits of token uses, so that concurrent ones do not waste log entries.
     pub(crate) async fn token_use_lock(&self) -> MutexGuard<'_, ()> {
         self.token_use_lock.lock().await
     }
@@ -179,23 +178,23 @@ impl Core {
         &self.audit_budget
     }
 
-    /// What ended tokens have left is cleared away now, not in a moment.
+    /// Starts the cleanup after revoked and expired tokens now, instead of at its next interval.
     pub(crate) fn request_sweep(&self) {
         self.sweep_requested.notify_one();
     }
 
-    /// Returns when somebody wants to have things cleared away now.
+    /// Waits until an immediate cleanup is requested.
     pub async fn wait_for_sweep_request(&self) {
         self.sweep_requested.notified().await;
     }
 
-    /// What operators are at, each with a share.
+    /// The operations in progress that collect key shares from operators.
     #[must_use]
     pub fn attempts(&self) -> &OperatorAttempts {
         &self.attempts
     }
 
-    /// The cluster.
+    /// The name and ID of the cluster.
     #[must_use]
     pub fn cluster(&self) -> &ClusterIdentity {
         &self.cluster

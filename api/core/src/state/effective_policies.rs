@@ -1,9 +1,7 @@
-//! What a token may do: its own policies and its entity's, compiled and cached until one of them changes.
+//! A token's effective policies: its own and its entity's, compiled and cached until one of them changes.
 //!
 //! Invariants
-//! - Whatever changes a policy, an entity, a group, or ends a token that has others below it, writes [`POLICY_VERSION_PATH`] with it. What was derived
-//!   is used only while that row's log index is the same: one lookup for each request, whatever the number of policies. After a change,
-//!   an ACL is compiled again only if a row that it was compiled from has changed (`compiled.rs`).
+//! - Every batch that changes a policy, an entity or a group, or revokes a token with children, also writes [`POLICY_VERSION_PATH`]. Derived data is used only while that row's log index is unchanged, which costs one lookup per request, whatever the number of policies. After a change, an ACL is recompiled only if a row that it was compiled from has changed (`acl_cache.rs`).
 
 use std::{
     collections::HashMap,
@@ -29,29 +27,29 @@ static GET_POLICY_TIMER: Timer = Timer::new(
     "Time to load a policy for a token whose ACL is not cached, in milliseconds",
 );
 
-/// Written by every change that rights depend on.
+/// Written by every change that can affect capabilities. Its log index is the policy version.
 const POLICY_VERSION_PATH: &str = "sys/rights-version";
-/// Where policies are kept.
+/// The folder that stores policies.
 pub(super) const POLICIES_FOLDER: &str = "sys/policy";
-/// Policies remembered; past that all are forgotten and read again one by one.
+/// The capacity of the policy cache. A full cache is cleared, and refilled on demand.
 const MAX_CACHED_POLICIES: usize = 4096;
 
-/// What a token may do.
+/// The ACL of a token, and the conditions under which it stays valid.
 pub(crate) struct EffectivePolicies {
-    /// Log index of the last change of anything it depends on; 0: it depends on nothing.
+    /// The policy version that this was derived at, or 0 if it does not depend on one.
     pub(super) policy_version: u64,
-    /// The token's.
+    /// The token's namespace.
     pub(super) namespace: Namespace,
-    /// To be asked about what [`EffectivePolicies::path`] gives.
+    /// Expects paths in the form that [`EffectivePolicies::request_path`] returns.
     pub(crate) acl: Arc<Acl>,
-    /// Policies that it has because of whose it is.
+    /// The policies that the token has through its entity and groups.
     pub(crate) identity_policies: Vec<String>,
-    /// When the first of the tokens above it is out of time, as known so far; 0: never.
+    /// The earliest expiry time of the token's ancestors when this was derived, or 0 if none expires.
     pub(super) valid_until_ms: u64,
 }
 
 impl EffectivePolicies {
-    /// May do everything, whatever changes.
+    /// The policies of a root token, which no change affects.
     pub(super) fn root() -> Arc<Self> {
         static ROOT_POLICIES: LazyLock<Arc<EffectivePolicies>> = LazyLock::new(|| {
             Arc::new(EffectivePolicies {
@@ -65,7 +63,7 @@ impl EffectivePolicies {
         Arc::clone(&ROOT_POLICIES)
     }
 
-    /// What the token's policies call a full path that lies in `namespace`; `None`: it is out of their reach.
+    /// Converts a full path in `namespace` to the form that the token's policies use. `None` if the path is outside the token's namespace.
     pub(crate) fn request_path<'p>(
         &self,
         namespace: &Namespace,
@@ -76,7 +74,7 @@ impl EffectivePolicies {
         Some(RequestPath::in_namespace(relative_namespace, path))
     }
 
-    /// Whether something in the mount, or namespace, at this full path may be allowed.
+    /// Whether the token may have access to anything in the mount or namespace at this full path.
     pub(crate) fn can_see_mount(&self, full_path: &str) -> bool {
         let path = full_path.strip_prefix(self.namespace.path());
         path.is_some_and(|path| self.acl.can_see_mount(path))
@@ -86,23 +84,27 @@ impl EffectivePolicies {
 /// Policies in memory, and the ACLs compiled from them.
 #[derive(Default)]
 pub(crate) struct PolicyCache {
-    /// By where they are stored.
+    /// Parsed policies by storage path.
     by_path: RwLock<HashMap<String, CachedPolicy>>,
     legacy_names: LegacyPolicyNames,
     pub(super) acls: AclCache,
     version_key: OnceLock<Vec<u8>>,
 }
 
-/// The log index of a policy's last write, which is `None` for an unchanged built-in one, and the policy.
-type CachedPolicy = (Option<u64>, Arc<AclPolicy>);
+#[derive(Clone)]
+struct CachedPolicy {
+    /// The log index of the policy's last write. `None` for an unmodified built-in policy.
+    mod_index: Option<u64>,
+    policy: Arc<AclPolicy>,
+}
 
-/// Adds to a batch that what rights depend on has changed.
+/// Adds a write of the policy version to `batch`, which invalidates all cached [`EffectivePolicies`].
 pub(crate) fn bump_version(batch: &mut Batch) {
     batch.put(POLICY_VERSION_PATH, b"1".to_vec(), Layer::Barrier);
 }
 
 impl PolicyCache {
-    /// Stored key whose last write is the last change of rights.
+    /// The stored key whose `mod_index` is the policy version.
     pub(super) fn version_key(&self, storage: &Storage) -> Result<&[u8], ApiError> {
         Ok(match self.version_key.get() {
             Some(key) => key,
@@ -113,13 +115,13 @@ impl PolicyCache {
         })
     }
 
-    /// Log index of the last change of rights.
+    /// The policy version: the log index of the last change that can affect capabilities.
     pub(super) async fn version(&self, storage: &Storage) -> Result<u64, ApiError> {
         let key = self.version_key(storage)?;
         Ok(storage.mod_index(key).await?.unwrap_or_default())
     }
 
-    /// The name and the policy may have been stored by different versions, in different forms. A `deny` must hold even then.
+    /// Reads a policy, also under other case foldings of `name`. Different software versions may have stored the name and the policy in different forms, and a `deny` must hold even then.
     pub(super) async fn read_policy(
         &self,
         storage: &Storage,
@@ -133,6 +135,7 @@ impl PolicyCache {
         if exact.is_some() || !case::has_variants(name) {
             return Ok(exact);
         }
+
         let loose = name.loose_case();
         if loose != name
             && StoredPolicy::built_in(&loose).is_none()
@@ -142,10 +145,9 @@ impl PolicyCache {
         {
             return Ok(Some(policy));
         }
-        let (folder, version) = (
-            namespace.storage_path(POLICIES_FOLDER.to_owned()),
-            self.version(storage).await?,
-        );
+
+        let folder = namespace.storage_path(POLICIES_FOLDER.to_owned());
+        let version = self.version(storage).await?;
         let names = &self.legacy_names;
         match Box::pin(names.find(storage, &folder, &loose, version)).await? {
             Some(legacy) => {
@@ -166,17 +168,19 @@ impl PolicyCache {
         let _timing = GET_POLICY_TIMER.start();
         let path = namespace.storage_path(format!("{POLICIES_FOLDER}/{name}"));
         let key = storage.stored_key(&path)?;
+
         let cache = &self.by_path;
         let cached = {
             let cache = cache.read().unwrap_or_else(PoisonError::into_inner);
             cache.get(&path).cloned()
         };
-        if let Some((cached_index, policy)) = cached
-            && storage.mod_index(&key).await? == cached_index
+        if let Some(CachedPolicy { mod_index, policy }) = cached
+            && storage.mod_index(&key).await? == mod_index
         {
-            sources.add(key, cached_index);
+            sources.add(key, mod_index);
             return Ok(Some(policy));
         }
+
         let stored = storage.read(&path, &key, Some(Layer::Barrier)).await?;
         let mod_index = stored.as_ref().map(|stored| stored.mod_index);
         sources.add(key, mod_index);
@@ -191,11 +195,16 @@ impl PolicyCache {
             },
         };
         let policy = Arc::new(stored.parse(name).map_err(|_| malformed())?);
+
         let mut cache = cache.write().unwrap_or_else(PoisonError::into_inner);
         if cache.len() >= MAX_CACHED_POLICIES {
             cache.clear();
         }
-        cache.insert(path, (mod_index, Arc::clone(&policy)));
+        let cached = CachedPolicy {
+            mod_index,
+            policy: Arc::clone(&policy),
+        };
+        cache.insert(path, cached);
         Ok(Some(policy))
     }
 }

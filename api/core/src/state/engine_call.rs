@@ -16,18 +16,18 @@ use super::{
 };
 use crate::{message::hsm_outage, storage::Batch};
 
-/// See the module's description.
+/// A call to an engine that the server makes on its own, outside the engine's endpoints.
 #[derive(Clone, Copy)]
 pub(crate) enum EngineCall<'a> {
-    /// What was given out with a lease that kept this.
+    /// Revokes the secret of a lease with this internal data.
     Revoke(&'a RequestFields),
-    /// A lease that kept this.
+    /// Renews a lease with this internal data.
     Renew(&'a RequestFields, RenewalParams),
     /// See [`with_periodic_task`](strongroom_kit::Endpoints::with_periodic_task).
     Periodic,
 }
 
-/// Has the mount's engine do it. Returns how a renewed lease shall be, if the engine says so, and what is to be written.
+/// Runs `call` in the mount's engine. Returns the terms of a renewed lease, if the engine sets them, and the batch to commit.
 pub(crate) async fn run(
     core: &Core,
     (mounts, mount): (&MountTable, &Mount),
@@ -40,7 +40,9 @@ pub(crate) async fn run(
     let Some(endpoints) = mount.engine() else {
         return Ok((None, Batch::default()));
     };
-    let (no_fields, mut renewal) = (RequestFields::default(), RenewalParams::default());
+
+    let no_fields = RequestFields::default();
+    let mut renewal = RenewalParams::default();
     let fields = match call {
         EngineCall::Revoke(internal) => internal,
         EngineCall::Renew(internal, requested) => {
@@ -49,6 +51,7 @@ pub(crate) async fn run(
         }
         EngineCall::Periodic => &no_fields,
     };
+
     let early_commit = EarlyCommit::new(core.storage(), deadline, None);
     let rows = MountRows::new(core.storage(), mount).with_early_commit(&early_commit);
     let store = Transaction::new(&rows);
@@ -80,6 +83,7 @@ pub(crate) async fn run(
         store: &store,
         request: &request,
     };
+
     let lease = match call {
         EngineCall::Revoke(internal) => {
             with_external_timeout(endpoints.revoke_lease(cx, internal)).await?;
@@ -88,12 +92,13 @@ pub(crate) async fn run(
         EngineCall::Renew(internal, _) => {
             with_external_timeout(endpoints.renew_lease(cx, internal)).await?
         }
-        // It may have much to do, and bounds each part of it.
+        // No overall timeout: the task may have much to do, and bounds each step itself.
         EngineCall::Periodic => {
             endpoints.run_periodic_task(cx).await?;
             None
         }
     };
+
     hsm_outage::forbid_retry();
     Ok((lease, to_batch(&rows, store.finish())))
 }

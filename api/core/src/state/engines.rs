@@ -6,17 +6,17 @@ use strongroom_kit::Endpoints;
 
 use super::catalog::catalog;
 
-/// An engine by its type.
+/// Finds an engine by its mount type.
 type EngineLookup = fn(&str) -> Option<&'static Endpoints>;
 
 static TEST_ENGINES: OnceLock<EngineLookup> = OnceLock::new();
 
-/// Adds engines for tests, once in a process. No server calls it.
+/// Registers extra engines for tests. Only the first call in a process has an effect, and the server never calls it.
 pub fn add_for_tests(engines: EngineLookup) {
     let _ = TEST_ENGINES.set(engines);
 }
 
-/// The table for a mount of type `kind` with these options; `None` if there is no such engine.
+/// The endpoints for a mount of type `kind` with these options, or `None` if there is no such engine.
 pub(crate) fn endpoints_for(
     kind: &str,
     options: Option<&BTreeMap<String, String>>,

@@ -9,22 +9,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, Secret, StoredRecord};
 
-/// How far an import is.
+/// The phase of an import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ImportPhase {
     #[default]
     None,
-    /// The data is incomplete, and nothing is served.
+    /// The data is incomplete, and no clients are served.
     Loading,
-    /// The data is being removed, and nothing is served.
+    /// The data is being removed, and no clients are served.
     Discarding,
-    /// A rehearsal: it serves, changes no other system and rotates no key.
+    /// A rehearsal: the cluster serves clients, but changes no external system and rotates no key.
     Loaded,
     Active,
 }
 
-/// The cluster's import. Without one, nothing is stored.
+/// The state of the cluster's import. Nothing is stored if there is no import.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ImportState {
     pub(crate) phase: ImportPhase,
@@ -33,7 +33,7 @@ pub(crate) struct ImportState {
     pub(crate) product: String,
     pub(crate) product_version: String,
     pub(crate) sha256: String,
-    /// Milliseconds since the Unix epoch; 0: not yet.
+    /// When each phase was reached, in milliseconds since the Unix epoch, or 0 if it was not.
     pub(crate) began_ms: u64,
     pub(crate) loaded_ms: u64,
     pub(crate) activated_ms: u64,
@@ -45,9 +45,9 @@ pub(crate) struct ImportState {
     pub(crate) root_tokens: BTreeSet<String>,
     /// The salts of the audit devices that the import has enabled, by path.
     pub(crate) enabled_devices: BTreeMap<String, Secret>,
-    /// The salts of those that it could not enable, for the next device with that path.
+    /// The salts of the devices that the import could not enable. The next device enabled at that path gets the salt.
     pub(crate) unused_salts: BTreeMap<String, Secret>,
-    /// The audited headers that it has added.
+    /// The audited headers that the import has added.
     pub(crate) added_headers: BTreeSet<String>,
 }
 
@@ -61,7 +61,7 @@ impl ImportState {
         matches!(self.phase, ImportPhase::Loading | ImportPhase::Discarding)
     }
 
-    /// Whether other systems must be left alone: the source may still be in charge of them.
+    /// Whether external systems must not be changed, because the source cluster may still manage them.
     pub(crate) fn is_paused(&self) -> bool {
         !matches!(self.phase, ImportPhase::None | ImportPhase::Active)
     }
@@ -72,20 +72,22 @@ impl ImportState {
             return Ok(());
         }
         Err(Failure::Unavailable(
-            "an import is in progress or was interrupted: until it is finished or discarded, the cluster serves only root tokens, and only \
-             on its operator endpoints; see `strongroom operator import -status`"
+            "an import is in progress or was interrupted: until it is finished or discarded, \
+             the cluster serves only root tokens, and only on its operator endpoints; \
+             see `strongroom operator import -status`"
                 .to_owned(),
         ))
     }
 
-    /// Fails while the cluster [is paused](ImportState::is_paused). Not with a 503: a retry would not help.
+    /// Fails while the cluster [is paused](ImportState::is_paused). The status is 400 rather than 503, because a retry would not help.
     pub(crate) fn require_unpaused(&self) -> Result<(), Failure> {
         if !self.is_paused() {
             return Ok(());
         }
         Err(Failure::bad_request(
-            "the import is not activated, so credentials are not created, renewed or revoked, and nothing is rotated; run \
-             `strongroom operator import -activate` after stopping the source",
+            "the import is not activated, so credentials are not created, renewed or revoked, \
+             and nothing is rotated; run `strongroom operator import -activate` after stopping \
+             the source",
         ))
     }
 
@@ -93,7 +95,8 @@ impl ImportState {
     pub(crate) fn require_not_activated(&self) -> Result<(), Failure> {
         if self.phase == ImportPhase::Active {
             return Err(Failure::bad_request(
-                "an import was activated on this cluster, which permanently disables importing and discarding",
+                "an import was activated on this cluster, \
+                 which permanently disables importing and discarding",
             ));
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Stored managed keys, and their use by the engine of a mount.
 //!
-//! Invariant: only mounts of the root namespace use managed keys, because the administrator of a namespace could allow any.
+//! Invariant: only mounts of the root namespace can use managed keys, because the administrator of a namespace could otherwise allow any key.
 
 use std::sync::Arc;
 
@@ -27,11 +27,11 @@ use crate::{
     storage::Storage,
 };
 
-/// Bytes of a label, an id or a PIN.
+/// The maximum length of a label, an ID or a PIN.
 const MAX_FIELD_BYTES: usize = 255;
-/// Bytes. HSMs have limits of their own, and what exceeds them may look like a broken device.
+/// HSMs have size limits of their own, and exceeding them may look like a device failure.
 pub(crate) const MAX_PLAINTEXT_BYTES: usize = 8 << 10;
-/// With room for IV and tag.
+/// Leaves room for the IV and the tag.
 const MAX_CIPHERTEXT_BYTES: usize = MAX_PLAINTEXT_BYTES + 64;
 
 /// The configuration of a managed key.
@@ -78,9 +78,11 @@ impl ManagedKeySettings {
         ];
         if fields.iter().any(|text| text.len() > MAX_FIELD_BYTES) {
             return Err(Failure::BadRequest(format!(
-                "pin, token_label, key_label and key_id must not exceed {MAX_FIELD_BYTES} bytes each"
+                "pin, token_label, key_label and key_id must not exceed \
+                 {MAX_FIELD_BYTES} bytes each"
             )));
         }
+
         let slot = match self.slot.as_str() {
             "" => None,
             slot => Some(
@@ -99,7 +101,7 @@ impl ManagedKeySettings {
         })
     }
 
-    /// With 0 bits if none are said.
+    /// The configured key type. Its size is 0 if the settings do not specify one.
     pub(crate) fn key_type(&self) -> Result<KmsKeyType, Failure> {
         match (self.mechanism.as_str(), parse_number(&self.mechanism)) {
             ("CKM_RSA_PKCS" | "CKM_RSA_PKCS_PSS", _) | (_, Some(0x0001 | 0x000D)) => {
@@ -119,12 +121,13 @@ impl ManagedKeySettings {
                 }
             }
             _ => Err(Failure::bad_request(
-                "mechanism must be 0x0001 (CKM_RSA_PKCS), 0x000D (CKM_RSA_PKCS_PSS), 0x1041 (CKM_ECDSA) or 0x1087 (CKM_AES_GCM)",
+                "mechanism must be 0x0001 (CKM_RSA_PKCS), 0x000D (CKM_RSA_PKCS_PSS), \
+                 0x1041 (CKM_ECDSA) or 0x1087 (CKM_AES_GCM)",
             )),
         }
     }
 
-    /// Has the HSM show the key; only one that `is_new` may be made.
+    /// Finds the key in the HSM and checks it against the settings. A missing key is generated only if `is_new` and the settings allow it.
     pub(crate) async fn register_and_verify(
         &self,
         kms: &dyn Kms,
@@ -136,10 +139,10 @@ impl ManagedKeySettings {
         } else {
             &["sign"]
         };
-        let has_usage = |required_usages: &&str| {
+        let has_usage = |required: &&str| {
             self.usages
                 .iter()
-                .any(|usage| usage.eq_ignore_ascii_case(required_usages))
+                .any(|usage| usage.eq_ignore_ascii_case(required))
         };
         if !self.usages.is_empty() && !required_usages.iter().all(has_usage) {
             return Err(Failure::BadRequest(format!(
@@ -147,6 +150,7 @@ impl ManagedKeySettings {
                 required_usages.join(" and ")
             )));
         }
+
         let generate = self.allow_generate_key && is_new;
         let public_key = kms
             .register(&self.to_kms_key()?, configured_type, generate)
@@ -157,7 +161,8 @@ impl ManagedKeySettings {
             }
             (configured_type, actual_type) if configured_type == actual_type => Ok(public_key),
             (_, actual_type) => Err(Failure::BadRequest(format!(
-                "the key in the HSM is {actual_type:?}, which does not match mechanism, key_bits and curve"
+                "the key in the HSM is {actual_type:?}, \
+                 which does not match mechanism, key_bits and curve"
             ))),
         }
     }
@@ -170,14 +175,13 @@ fn parse_number(text: &str) -> Option<u64> {
     }
 }
 
-/// By name.
+/// A managed key, stored under its name.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ManagedKeyRecord {
     pub(crate) id: String,
     pub(crate) settings: ManagedKeySettings,
     pub(crate) public: KmsPublicKey,
-    /// Whether `force_rw_session` was written, also if as `false`: Terraform tells that from a setting that was left out. `None`: written
-    /// at feature level 1.
+    /// Whether the request set `force_rw_session`, even to `false`: Terraform distinguishes that from an omitted setting. `None` if the record was written at feature level 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) has_force_rw_session: Option<bool>,
 }
@@ -187,7 +191,7 @@ impl StoredRecord for ManagedKeyRecord {
     const WRAPPED: bool = true;
 }
 
-/// A key's name, by its id.
+/// A managed key's name, stored under its ID.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ManagedKeyNameRecord(pub(crate) String);
 
@@ -236,12 +240,8 @@ impl ManagedKeys for MountManagedKeys<'_> {
     }
 
     async fn name_of(&self, id: &str) -> Option<String> {
-        Some(
-            self.load_allowed_key(ManagedKeyRef::Id(id))
-                .await
-                .ok()?
-                .name,
-        )
+        let key = self.load_allowed_key(ManagedKeyRef::Id(id)).await.ok()?;
+        Some(key.name)
     }
 }
 
@@ -255,6 +255,7 @@ impl MountManagedKeys<'_> {
                 "managed keys can be used in the root namespace only",
             ));
         }
+
         let not_allowed = || {
             Failure::bad_request(
                 "there is no such managed key, or it is not in this mount's allowed_managed_keys",
@@ -267,6 +268,7 @@ impl MountManagedKeys<'_> {
             .ok_or_else(not_allowed)?;
         let rows = MountRows::new(self.storage, system_mount);
         let store = Transaction::new(&rows);
+
         let name = match reference {
             ManagedKeyRef::Name(text) | ManagedKeyRef::Id(text) if !is_generic_name(text) => {
                 return Err(not_allowed());
@@ -286,12 +288,14 @@ impl MountManagedKeys<'_> {
             public: public_key,
             ..
         } = store.get(&name).await?.ok_or_else(not_allowed)?;
+
         // The name may have been given to another key between the two reads.
         let is_other_key =
             matches!(reference, ManagedKeyRef::Id(requested_id) if requested_id != id);
         if is_other_key || !(settings.any_mount || is_allowed_by_mount(self.mount, &name, &id)) {
             return Err(not_allowed());
         }
+
         Ok(ManagedKeyHandle {
             id,
             name,
@@ -330,7 +334,8 @@ impl ManagedKeyCipher for ManagedKeyHandle {
     async fn encrypt(&self, plaintext: &[u8], associated_data: &[u8]) -> Result<Vec<u8>, Failure> {
         if plaintext.len() > MAX_PLAINTEXT_BYTES {
             return Err(Failure::BadRequest(format!(
-                "a managed key can encrypt at most {MAX_PLAINTEXT_BYTES} bytes; use a data key for larger input"
+                "a managed key can encrypt at most {MAX_PLAINTEXT_BYTES} bytes; \
+                 use a data key for larger input"
             )));
         }
         let ciphertext = self
@@ -359,10 +364,11 @@ impl ManagedKeyCipher for ManagedKeyHandle {
     }
 }
 
-/// The cause names tokens and files, and anybody may ask for a CRL.
+/// Hides the cause from the client: it names HSM tokens and files, and even unauthenticated requests, such as for a CRL, can use a managed key.
 fn unavailable_error(error: &Failure, operation: &str) -> Failure {
     tracing::debug!(%error, "a managed key operation failed");
     hsm_outage::record_failure(format!(
-        "the managed key is unavailable; write to sys/managed-keys/pkcs11/NAME/test/{operation} to see the cause"
+        "the managed key is unavailable; \
+         write to sys/managed-keys/pkcs11/NAME/test/{operation} to see the cause"
     ))
 }

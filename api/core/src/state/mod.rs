@@ -1,10 +1,10 @@
-//! What an unsealed node knows: [`core::Core`] and the stored records behind it. No handlers.
+//! The state of an unsealed node: [`core::Core`] and the stored records behind it. This module has no request handlers.
 //!
 //! Each layer uses only those before it:
-//! 1. What the mount table holds besides mounts: `namespaces`, `quotas`, `web`, `import_state`.
-//! 2. Records and caches, which take the storage: `mounts`, `rights`, `token`, `leases`, and `mount_rows` as engines see them.
+//! 1. The settings that the mount table holds besides mounts: `namespaces`, `quotas`, `web`, `import_state`.
+//! 2. Records and caches, which take the storage: `mounts`, `effective_policies`, `token`, `leases`, and `mount_rows`, the engines' view of storage.
 //! 3. `core`, which owns the caches.
-//! 4. Operations that take the core: `callers`, `managed_keys`, `errand`, `revocation`, `import`, `usage`.
+//! 4. Operations that take the core: `callers`, `managed_keys`, `engine_call`, `revocation`, `import`, `usage`.
 
 mod acl_cache;
 pub(crate) mod attempts;

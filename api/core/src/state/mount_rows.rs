@@ -1,4 +1,4 @@
-//! A mount's own data as its engine sees them, and the batch that a transaction on them becomes.
+//! An engine's view of its mount's storage, and the conversion of a transaction on it into a batch.
 
 use std::{
     collections::HashSet,
@@ -20,14 +20,14 @@ use crate::{
     storage::{Batch, Layer, Storage, StorageEntry, StorageError, StoredKeyMemo},
 };
 
-/// A mount's own data, as its engine sees them.
+/// The [`StorageView`] of one mount.
 pub(crate) struct MountRows<'a> {
     storage: &'a Storage,
     mount: &'a Mount,
     folder: String,
     data_layer: Layer,
     early_commit: Option<&'a EarlyCommit<'a>>,
-    /// Only for a request that is expected to write.
+    /// The stored keys of the paths read so far. `Some` only for a request that is expected to write.
     stored_keys: Option<Mutex<StoredKeyMemo>>,
     is_rehearsal: bool,
 }
@@ -45,19 +45,19 @@ impl<'a> MountRows<'a> {
         }
     }
 
-    /// Sets [`StorageView::is_rehearsal`].
+    /// Sets the result of [`StorageView::is_import_rehearsal`].
     pub(crate) fn with_rehearsal(mut self, is_rehearsal: bool) -> Self {
         self.is_rehearsal = is_rehearsal;
         self
     }
 
-    /// The same for a request that is expected to write: see [`MountRows::new_batch`].
+    /// Prepares the view for a request that is expected to write; see [`MountRows::new_batch`].
     pub(crate) fn for_write(mut self) -> Self {
         self.stored_keys = Some(Mutex::default());
         self
     }
 
-    /// An empty batch, which need not encrypt the names again of what was read here.
+    /// Creates an empty batch that reuses the stored keys of the paths read here, instead of encrypting the names again.
     pub(crate) fn new_batch(&self) -> Batch {
         let stored_keys = self
             .stored_keys()
@@ -70,7 +70,7 @@ impl<'a> MountRows<'a> {
         Some(stored_keys.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The reads of a writing transaction become conditions through [`to_batch`], and all others through the storage's guard.
+    /// The reads of a writing transaction become preconditions through [`to_batch`], and all other reads through the storage's guard.
     fn record_read(
         &self,
         path: String,
@@ -83,7 +83,7 @@ impl<'a> MountRows<'a> {
         }
     }
 
-    /// Fails on a follower, for a read that cannot be a condition of its command.
+    /// Fails on a follower. Used for reads that cannot be expressed as a precondition of the command.
     fn require_leader(&self) -> Result<(), ApiError> {
         if self.storage.is_guarded() {
             return Err(ApiError::NotLeader);
@@ -91,7 +91,7 @@ impl<'a> MountRows<'a> {
         Ok(())
     }
 
-    /// The whole path of a folder in the mount.
+    /// The full storage path of a folder in the mount.
     fn full_folder_path(&self, folder: &str) -> String {
         match folder {
             "" => self.folder.clone(),
@@ -109,8 +109,7 @@ impl<'a> MountRows<'a> {
         Ok(label.map_err(StorageError::Malformed)?)
     }
 
-    /// Reads a value that lacks the mount's layer, if the mount has had the other mode, or was changed after this request had read the
-    /// mount table.
+    /// Reads a value that lacks the mount's current layer. That is allowed only if the mount once had the other seal wrap mode, or was changed after this request read the mount table.
     async fn read_after_layer_change(
         &self,
         path: &str,
@@ -132,18 +131,18 @@ impl<'a> MountRows<'a> {
         self.storage.read_with(path, key, layer, false).await
     }
 
-    /// The same for a request that may have something committed before its end.
+    /// Allows the engine to commit writes before the end of the request.
     pub(crate) fn with_early_commit(mut self, early_commit: &'a EarlyCommit<'a>) -> Self {
         self.early_commit = Some(early_commit);
         self
     }
 
-    /// The whole path of something in the mount.
+    /// The full storage path of a path in the mount.
     pub(crate) fn full_path(&self, path: &str) -> String {
         [self.folder.as_str(), "/", path].concat()
     }
 
-    /// What protects a value at rest.
+    /// The encryption layer for a value, depending on whether the engine declares it as seal-wrapped.
     pub(crate) fn layer(&self, wrapped: bool) -> Layer {
         if wrapped {
             self.data_layer
@@ -157,9 +156,14 @@ impl<'a> MountRows<'a> {
 impl StorageView for MountRows<'_> {
     async fn get(&self, path: &str, wrapped: bool) -> Result<Option<StoredValue>, ApiError> {
         let seal_wrap_change = self.mount.seal_wrap_changed;
-        let is_required = seal_wrap_change.is_none_or(|candidate| candidate.always_wrapped);
-        let layer = Some(self.layer(wrapped))
-            .filter(|candidate| is_required && *candidate != Layer::Barrier);
+        let is_required = seal_wrap_change.is_none_or(|change| change.always_wrapped);
+        let expected_layer = self.layer(wrapped);
+        let layer = if is_required && expected_layer != Layer::Barrier {
+            Some(expected_layer)
+        } else {
+            None
+        };
+
         // A cubbyhole may hold the wrapped response of an uncached mount.
         let is_cached = self.data_layer.is_cached() && self.mount.kind != "cubbyhole";
         let path = self.full_path(path);
@@ -229,7 +233,7 @@ impl StorageView for MountRows<'_> {
     }
 
     async fn list_versioned(&self, folder: &str) -> Result<Vec<String>, ApiError> {
-        // Older versions change a folder without its version.
+        // Older software changes a folder without updating the folder's version.
         if self.feature_level() < Feature::FolderVersions.level() {
             self.require_leader()?;
         }
@@ -267,7 +271,7 @@ impl StorageView for MountRows<'_> {
     }
 }
 
-/// A sealed node knows none.
+/// Mount and identity lookups that find nothing, for example on a sealed node.
 pub(crate) struct NoMounts;
 
 impl strongroom_kit::MountLookup for NoMounts {
@@ -283,29 +287,31 @@ impl strongroom_kit::IdentityLookup for NoMounts {
     }
 }
 
-/// What a handler wants written, on the condition that what it has read is as it was.
+/// Builds the batch with a handler's writes, on the precondition that nothing it has read has changed.
 pub(crate) fn to_batch(rows: &MountRows<'_>, changes: ReadWriteSet) -> Batch {
     let mut batch = rows.new_batch();
     let mut writes = changes.writes;
-    // A few paths are compared sooner than hashed.
+    // For up to two paths, a comparison is faster than hashing.
     let are_paths_distinct = match writes.as_slice() {
         [] | [_] => true,
         [first, second] => first.path != second.path,
         _ => false,
     };
     if !are_paths_distinct {
-        // The last one to each path counts; in a command removals come last, whatever their place.
+        // Keep only the last write to each path: a command applies deletes last, whatever their position.
         let mut seen_paths = HashSet::new();
         writes.reverse();
         writes.retain(|write| seen_paths.insert(write.path.clone()));
     }
-    // A conversion after a change of the mount's layer would miss these. A follower's guard has this condition already.
+
+    // Without this precondition, a conversion after a change of the mount's layer could miss these writes. A follower's guard already has it.
     let has_secrets = writes
         .iter()
         .any(|write| write.wrapped && write.value.is_some());
     if has_secrets && rows.mount.may_change_seal_wrap() && !rows.storage.is_guarded() {
         batch.check_layer(rows.mount.layer_source());
     }
+
     let mut reads = changes.reads;
     // A login reads each of its groups several times.
     reads.sort_unstable();
@@ -314,6 +320,7 @@ pub(crate) fn to_batch(rows: &MountRows<'_>, changes: ReadWriteSet) -> Batch {
         let precondition = mod_index.map_or(Precondition::Absent, Precondition::ModIndex);
         batch.check(rows.full_path(&path), precondition);
     }
+
     for write in writes {
         let path = rows.full_path(&write.path);
         match write.value {

@@ -1,62 +1,59 @@
 //! Namespaces: parts of a cluster with mounts, policies, tokens, identities and leases of their own.
 //!
-//! Inside the server a path is a *full path*, from the root namespace on (`team/app/kv/db`); clients say and see *local paths* (`kv/db`).
-//! All mounts are in one table under their full paths, so that a request is routed by one lookup wherever it goes. A namespace exists as long
-//! as its `sys/` mount does, which also keeps its [`NamespaceState`].
+//! Inside the server, a path is a *full path* that starts at the root namespace (`team/app/kv/db`). Clients send and see *local paths* (`kv/db`). All mounts are in one table under their full paths, so routing takes one lookup in any namespace. A namespace exists as long as its `sys/` mount, which also holds its [`NamespaceState`].
 //!
 //! Invariants
-//! - A namespace is told by its id, never by its path: one that is made again under the same name inherits nothing.
-//! - A token has rights in its own namespace and those below it, and nowhere else, whatever its policies say.
-//! - What a request names (a mount, a lease, a token, a policy) is looked for in the request's namespace alone, not even below it: policies
-//!   were asked about this namespace only.
-//! - Nothing that a request gives out in a namespace is committed once its deletion has been.
+//! - A namespace is identified by its ID, never by its path: one that is recreated under the same name inherits nothing.
+//! - A token has capabilities only in its own namespace and its descendants, whatever its policies say.
+//! - Whatever a request names (a mount, a lease, a token, a policy) is looked up only in the request's namespace, not in its descendants, because the ACL check covered only that namespace.
+//! - Nothing that a request issues in a namespace is committed after the namespace's deletion.
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, fields::StringMap, table};
 
-/// Longest full path of a namespace, bytes; so there is a limit to nesting too.
+/// The maximum length of a namespace's full path, which also limits nesting.
 pub(crate) const MAX_PATH_BYTES: usize = 256;
-/// Names that would hide a part of the parent, or the root.
+/// Names that would shadow a path of the parent namespace, or the root namespace.
 pub(crate) const RESERVED_NAMES: [&str; 6] =
     ["root", "sys", "auth", "cubbyhole", "identity", "audit"];
-/// The namespace that is always there.
+/// The root namespace, which always exists.
 pub(crate) static ROOT: Namespace = Namespace {
     id: String::new(),
     path: String::new(),
 };
 
-/// Which namespace something belongs to. The default is the root.
+/// Identifies a namespace. The default is the root namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Namespace {
-    /// Random; empty for the root.
+    /// A random ID. Empty for the root namespace.
     id: String,
-    /// With a trailing slash; empty for the root.
+    /// The full path, with a trailing slash. Empty for the root namespace.
     path: String,
 }
 
-/// What can change about a namespace.
+/// The mutable properties of a namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct NamespaceState {
     pub(crate) custom_metadata: StringMap,
-    /// It is being deleted.
+    /// Whether the namespace is being deleted.
     pub(crate) tainted: bool,
-    /// While it is locked: the SHA-256 of the key that unlocks it, in hex.
+    /// While the namespace is locked, the SHA-256 of its unlock key, in hexadecimal.
     pub(crate) lock: Option<String>,
 }
 
-/// Whether a namespace can be called so. No such name is a wildcard in a policy, or has to be escaped in a URL or a header.
+/// Whether `name` is a valid namespace name. No valid name is a wildcard in a policy, or needs escaping in a URL or a header.
 pub(crate) fn is_valid_name(name: &str) -> bool {
     table::is_generic_name(name) && !RESERVED_NAMES.contains(&name)
 }
 
-/// The answer for a namespace that is not there.
+/// The error for a namespace that does not exist.
 pub(crate) fn not_found() -> Failure {
     Failure::NoRoute("namespace not found".to_owned())
 }
 
 impl Namespace {
-    /// A new one directly below this.
+    /// Creates a direct child of this namespace.
     pub(crate) fn child(&self, name: &str, id: String) -> Self {
         let path = [&self.path, name, "/"].concat();
         Self { id, path }
@@ -66,57 +63,57 @@ impl Namespace {
         self.id.is_empty()
     }
 
-    /// As clients see it.
+    /// The ID that clients see, which is `root` for the root namespace.
     pub(crate) fn id(&self) -> &str {
         if self.is_root() { "root" } else { &self.id }
     }
 
-    /// With a trailing slash; empty for the root.
+    /// The full path, with a trailing slash. Empty for the root namespace.
     pub(crate) fn path(&self) -> &str {
         &self.path
     }
 
-    /// Name of the top-level namespace that it is or lies in; `None` for the root. Limits go by it, since a tenant can make more below.
+    /// The name of the top-level namespace that is or contains this one, or `None` for the root. Limits apply per tenant, because a tenant can create more namespaces below its own.
     pub(crate) fn tenant(&self) -> Option<&str> {
         self.path.split_once('/').map(|(name, _)| name)
     }
 
-    /// Its name in metrics.
+    /// The namespace's label value in metrics.
     pub(crate) fn metric_label(&self) -> String {
         self.path.strip_suffix('/').unwrap_or("root").to_owned()
     }
 
-    /// The full path of a local one.
+    /// Converts a local path to a full path.
     pub(crate) fn full_path(&self, local_path: &str) -> String {
         [&self.path, local_path].concat()
     }
 
-    /// The local path of a full one that lies in this namespace or below.
+    /// Converts a full path in this namespace or a descendant to a local path.
     pub(crate) fn local_path<'p>(&self, full_path: &'p str) -> &'p str {
         self.try_local_path(full_path).unwrap_or(full_path)
     }
 
-    /// The same for any full path; `None`: it lies elsewhere.
+    /// Converts any full path to a local path. Returns `None` if it is outside this namespace.
     pub(crate) fn try_local_path<'p>(&self, full_path: &'p str) -> Option<&'p str> {
-        // Not compared with the root's empty path: that showed in profiles, in glibc's AVX-512 code.
+        // Avoids comparing with the root's empty path: that showed up in profiles, in glibc's AVX-512 code.
         if self.is_root() {
             return Some(full_path);
         }
         full_path.strip_prefix(&self.path)
     }
 
-    /// Any full path as seen from here. One that lies elsewhere begins with a slash, so that it is never taken for a local one.
+    /// Formats any full path relative to this namespace. A path outside it gets a leading slash, so that it cannot be mistaken for a local path.
     pub(crate) fn display_path(&self, full_path: &str) -> String {
         let local_path = full_path.strip_prefix(&self.path);
         local_path.map_or_else(|| format!("/{full_path}"), str::to_owned)
     }
 
-    /// Whether `other` is this one or lies below it, if both exist.
+    /// Whether `other` is this namespace or a descendant, provided that both exist.
     pub(crate) fn contains(&self, other: &Self) -> bool {
         self.try_local_path(&other.path).is_some()
     }
 
-    /// Where it stores what the root namespace stores at `path`.
+    /// This namespace's storage path for the data that the root namespace stores at `path`.
     pub(crate) fn storage_path(&self, path: String) -> String {
         match self.storage_folder() {
             Some(folder) => format!("{folder}/{path}"),
@@ -124,12 +121,12 @@ impl Namespace {
         }
     }
 
-    /// Of all that it stores; the root has none of its own.
+    /// The folder with all of this namespace's data. The root namespace has none of its own.
     pub(crate) fn storage_folder(&self) -> Option<String> {
         (!self.is_root()).then(|| format!("namespaces/{}", self.id))
     }
 
-    /// The id that clients know a lease by: local, and with this namespace's id at its end, by which it is found from any other.
+    /// The lease ID that clients see: the local path, followed by this namespace's ID so that the lease can be found from any namespace.
     pub(crate) fn lease_id(&self, full_path: &str) -> String {
         if self.is_root() {
             return full_path.to_owned();

@@ -21,7 +21,7 @@ impl StoredRecord for PasswordPolicy {
     const FOLDER: &str = "policy-password";
 }
 
-/// The password policy of this name, for engines.
+/// Reads the text of the password policy with this name, for engines.
 pub(crate) async fn read_password_policy(
     storage: &Storage,
     namespace: &Namespace,

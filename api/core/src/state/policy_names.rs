@@ -9,21 +9,21 @@ use strongroom_kit::case::Case as _;
 
 use crate::storage::{Storage, StorageError};
 
-/// Folders remembered; past that all are forgotten.
+/// The capacity of the cache, in folders. A full cache is cleared.
 const MAX_FOLDERS: usize = 1024;
 
-/// The stored names of a namespace that differ from their loose form, by that form.
+/// A namespace's stored policy names that differ from their loose form, keyed by that form.
 struct LegacyPolicyListing {
     policy_version: u64,
     names: HashMap<String, String>,
 }
 
-/// The latest [`LegacyPolicyListing`] of each namespace's folder of policies.
+/// Caches the latest [`LegacyPolicyListing`] of each namespace's policy folder.
 #[derive(Default)]
 pub(super) struct LegacyPolicyNames(Mutex<HashMap<String, LegacyPolicyListing>>);
 
 impl LegacyPolicyNames {
-    /// The name in `folder` that has the form `loose` and is not equal to it. `rights_version` must have been read before the call.
+    /// The stored name in `folder` whose loose form is `loose`, other than `loose` itself. `policy_version` must have been read before the call.
     pub(super) async fn find(
         &self,
         storage: &Storage,
@@ -37,12 +37,14 @@ impl LegacyPolicyNames {
         {
             return Ok(listing.names.get(loose).cloned());
         }
+
         let names = list_legacy_names(storage, folder).await?;
         let stored_name = names.get(loose).cloned();
         let listing = LegacyPolicyListing {
             policy_version,
             names,
         };
+
         let mut listings = listings();
         if listings.len() >= MAX_FOLDERS {
             listings.clear();
@@ -56,7 +58,8 @@ async fn list_legacy_names(
     storage: &Storage,
     folder: &str,
 ) -> Result<HashMap<String, String>, StorageError> {
-    let (mut names, mut prefixes) = (HashMap::new(), vec![String::new()]);
+    let mut names = HashMap::new();
+    let mut prefixes = vec![String::new()];
     while let Some(prefix) = prefixes.pop() {
         let path = format!("{folder}/{prefix}");
         for child in storage.list(path.trim_end_matches('/')).await? {

@@ -1,8 +1,8 @@
-//! Finds the quota that applies to a request or a lease, and counts it there.
+//! Finds the quota that applies to a request or a lease, and counts the request or lease against it.
 //!
 //! Invariants
-//! - Of several quotas for a path the most specific counts, and no other.
-//! - A caller that may change quotas is never kept from it by one.
+//! - If several quotas match a path, only the most specific one applies.
+//! - A quota never blocks requests that change quotas.
 
 use std::{
     collections::BTreeMap,
@@ -25,16 +25,17 @@ use crate::{
     storage::Storage,
 };
 
-/// Clients that are counted at a time; whoever has not come for the longest time is forgotten.
+/// The maximum number of clients that are tracked. The least recently seen one is evicted.
 const MAX_CLIENTS: u64 = 100_000;
-/// Leases are counted at most so often, and for this part of the time.
+/// The minimum time between two counts of a quota's leases.
 const MIN_RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a count is at least this multiple of the time that the count took.
 const RECOUNT_PAUSE_FACTOR: u32 = 20;
-/// Where quotas are changed.
+/// The API paths that manage quotas, which are exempt from rate limits.
 const QUOTAS_API_PREFIX: &str = "sys/quotas/";
 
 impl Quotas {
-    /// The name and the quota that counts in `namespace`, of `all`. `scope` also says whether one is inheritable.
+    /// The most specific of `quotas` that applies in `namespace`, with its name. `scope` returns a quota's scope and whether it is inheritable.
     fn most_specific<'q, T>(
         (quotas, index): (&'q BTreeMap<String, T>, &QuotaIndex),
         scope: impl Fn(&'q T) -> (&'q QuotaScope, bool),
@@ -59,7 +60,7 @@ impl Quotas {
         quotas.get_key_value(best?.1)
     }
 
-    /// Counts a request by the client at `address` to `path`, which lies at `inside` of `mount`.
+    /// Counts a request from `address` to the full `path`, which is `relative_path` in `mount`. Returns `None` if no quota applies.
     pub(crate) fn count_request(
         &self,
         mounts: &MountTable,
@@ -75,12 +76,14 @@ impl Quotas {
         {
             return None;
         }
+
         let (name, rate) = Self::most_specific(
             (&self.rates, self.rate_index()),
             |rate| (&rate.scope, rate.inheritable),
             (mounts, mounts.namespace_of(path)),
             (mount, relative_path, role),
         )?;
+
         let clients = self.counted.clients.get_or_init(|| {
             Cache::builder()
                 .max_capacity(MAX_CLIENTS)
@@ -92,6 +95,7 @@ impl Quotas {
         let mut window = window.lock().unwrap_or_else(PoisonError::into_inner);
         let decision = window.count_request(rate, now_ms);
         drop(window);
+
         if decision.is_rejected {
             count_violation(RATE_VIOLATIONS, name);
         }
@@ -101,8 +105,7 @@ impl Quotas {
         })
     }
 
-    /// Refuses another lease under `mount`, where a request to `path` would make one, if there are as many as there may be. Counted now
-    /// and then, and what was given out here since: in a cluster there may be some more.
+    /// Rejects a new lease in `mount`, requested at `path`, if the lease count quota is reached. The count is refreshed periodically and incremented for the leases that this node has issued since, so a cluster may slightly exceed the quota.
     pub(crate) async fn admit_lease(
         &self,
         storage: &Storage,
@@ -120,6 +123,7 @@ impl Quotas {
         let Some((name, quota)) = matched else {
             return Ok(());
         };
+
         let lease_counts = self.counted.leases.get_or_init(|| {
             let names = self.counts.keys().cloned();
             names.map(|name| (name, None.into())).collect()
@@ -127,6 +131,7 @@ impl Quotas {
         let Some(leases) = lease_counts.get(name) else {
             return Ok(());
         };
+
         let mut leases = leases.lock().await;
         let now = Instant::now();
         let cached = match leases.filter(|cached| now < cached.valid_until) {
@@ -145,6 +150,7 @@ impl Quotas {
                 }
             }
         };
+
         if cached.count >= quota.max_leases {
             *leases = Some(cached);
             counter!("strongroom.refused_total", "why" => "leases").increment(1);
@@ -172,12 +178,13 @@ fn count_violation(metric: &'static str, quota: &str) {
 }
 
 impl QuotaScope {
-    /// The path as operators write it; `None`: its mount or namespace is gone.
+    /// The path in the form that operators write, or `None` if its mount or namespace no longer exists.
     pub(crate) fn path(&self, mounts: &MountTable) -> Option<String> {
         if self.mount.is_empty() {
-            return mounts
-                .is_alive(&self.namespace)
-                .then(|| self.namespace.path().to_owned());
+            if !mounts.is_alive(&self.namespace) {
+                return None;
+            }
+            return Some(self.namespace.path().to_owned());
         }
         let mount = mounts
             .find_by_accessor(&self.mount)

@@ -1,9 +1,9 @@
-//! Quotas: how many requests a client may send in a time, and how many tokens a mount may have given out.
+//! Rate limit quotas and lease count quotas.
 //!
 //! Invariants
-//! - Without a quota this costs a request one check of an empty list.
-//! - A request is compared only with the quotas of its own mount and path, and of the namespaces around it.
-//! - Clients are counted by address, on the node that they ask, in bounded memory; an IPv6 network of 64 bits is one client.
+//! - Without quotas, the cost to a request is one check of an empty list.
+//! - A request is compared only with the quotas of its own mount and path, and of its enclosing namespaces.
+//! - Each node counts its own clients by address, in bounded memory. An IPv6 /64 network is one client.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -20,7 +20,7 @@ use strongroom_kit::{Seconds, StoredRecord};
 use super::namespaces::Namespace;
 use crate::message::rate_limit_decision::RateLimitDecision;
 
-/// All quotas, as they are stored, and what was counted for them on this node since they were read.
+/// All quotas as they are stored, and this node's counters since it loaded them.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Quotas {
@@ -50,7 +50,7 @@ pub(crate) struct QuotaConfig {
     pub(crate) absolute_rate_limit_exempt_paths: Vec<String>,
 }
 
-/// Vault's. A node never limits who asks how it is.
+/// Vault's defaults, which exempt the endpoints for status, unsealing and root token generation.
 impl Default for QuotaConfig {
     fn default() -> Self {
         let exempt = [
@@ -71,48 +71,48 @@ impl Default for QuotaConfig {
     }
 }
 
-/// Where a quota counts.
+/// The requests or leases that a quota applies to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QuotaScope {
     #[serde(default, skip_serializing_if = "Namespace::is_root")]
     pub(crate) namespace: Namespace,
-    /// Accessor of the mount, so that it keeps its quotas when it moves and takes them along when it goes; empty: all of the namespace.
+    /// The accessor of the mount, so that its quotas follow a remount and end with the mount. Empty for the whole namespace.
     pub(crate) mount: String,
-    /// Inside the mount; with a `*` at the end, all that begins so; empty: everywhere.
+    /// The path relative to the mount. A trailing `*` matches a prefix, and an empty path matches everything.
     pub(crate) inside: String,
-    /// For logins with this role only; empty: for all.
+    /// Restricts the quota to logins with this role. Empty for all requests.
     pub(crate) role: String,
 }
 
-/// How many requests a client may send.
+/// Limits the number of requests that a client may send.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RateLimitQuota {
     pub(crate) scope: QuotaScope,
-    /// In each interval.
+    /// The number of requests allowed per `interval`.
     pub(crate) rate: f64,
     pub(crate) interval: Seconds,
-    /// For so long a client that has sent too many gets nothing.
+    /// How long a client that exceeds the rate is blocked.
     pub(crate) block_interval: Seconds,
-    /// Whether a quota for a whole namespace counts in those below it too.
+    /// Whether a quota for a whole namespace also applies to its descendants.
     pub(crate) inheritable: bool,
 }
 
-/// How many leases there may be.
+/// Limits the number of leases.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LeaseCountQuota {
     pub(crate) scope: QuotaScope,
     pub(crate) max_leases: usize,
-    /// Whether a quota for a whole namespace counts in those below it too.
+    /// Whether a quota for a whole namespace also applies to its descendants.
     pub(crate) inheritable: bool,
 }
 
-/// By quota and address.
+/// The current window of each client, by quota name and client address.
 type ClientWindows = Cache<(String, IpAddr), Arc<Mutex<RateLimitWindow>>>;
 
 #[derive(Default)]
 pub(super) struct QuotaCounters {
     pub(super) clients: OnceLock<ClientWindows>,
-    /// By quota. Locked while they are counted, so that concurrent requests do it once.
+    /// The lease count of each quota. It is locked during a recount, so that concurrent requests count only once.
     pub(super) leases: OnceLock<HashMap<String, tokio::sync::Mutex<Option<CachedLeaseCount>>>>,
     rate_index: OnceLock<QuotaIndex>,
     count_index: OnceLock<QuotaIndex>,
@@ -125,7 +125,7 @@ pub(super) struct QuotaIndex(HashMap<String, QuotaIndexEntry>);
 /// The quotas of one mount or namespace.
 #[derive(Default)]
 struct QuotaIndexEntry {
-    /// Their names by role, and then by the path inside the mount, without a final `*`.
+    /// The quota names by role, then by the path inside the mount without a trailing `*`.
     names: HashMap<String, HashMap<String, Vec<String>>>,
     /// The lengths of these paths.
     path_lengths: BTreeSet<usize>,
@@ -182,7 +182,7 @@ impl std::fmt::Debug for QuotaCounters {
     }
 }
 
-/// What a client has sent in an interval.
+/// A client's requests in the current interval.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RateLimitWindow {
     started_ms: u64,
@@ -190,38 +190,48 @@ pub(super) struct RateLimitWindow {
     blocked_until_ms: u64,
 }
 
-/// Leases of a quota.
+/// The last known number of leases under a quota.
 #[derive(Clone, Copy)]
 pub(super) struct CachedLeaseCount {
     pub(super) count: usize,
-    /// Then they are counted again.
+    /// When the leases must be counted again.
     pub(super) valid_until: Instant,
 }
 
+/// How specific a quota's scope is. The greatest applies, and earlier fields weigh more.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct QuotaSpecificity {
+    namespace_path_len: usize,
+    has_role: bool,
+    has_mount: bool,
+    is_exact_path: bool,
+    path_len: usize,
+}
+
 impl QuotaScope {
-    /// How specific it is, if it counts for a request to `path` inside the mount with this accessor.
+    /// The scope's specificity, if it applies to a request to `path` in the mount with this accessor.
     pub(super) fn specificity_for(
         &self,
         mount: &str,
         path: &str,
         role: &str,
-    ) -> Option<(usize, bool, bool, bool, usize)> {
+    ) -> Option<QuotaSpecificity> {
         let is_exact = !self.inside.is_empty() && !self.inside.ends_with('*');
         let applies = (self.mount.is_empty() || self.mount == mount)
             && (self.role.is_empty() || self.role == role)
             && matches_path(&self.inside, path);
-        let specificity = (
-            self.namespace.path().len(),
-            !self.role.is_empty(),
-            !self.mount.is_empty(),
-            is_exact,
-            self.inside.len(),
-        );
+        let specificity = QuotaSpecificity {
+            namespace_path_len: self.namespace.path().len(),
+            has_role: !self.role.is_empty(),
+            has_mount: !self.mount.is_empty(),
+            is_exact_path: is_exact,
+            path_len: self.inside.len(),
+        };
         applies.then_some(specificity)
     }
 }
 
-/// Whether `path` is what `pattern` says: the same; with a `*` at the end, beginning so; anything for nothing.
+/// Whether `path` matches `pattern`. A trailing `*` matches a prefix, and an empty pattern matches everything.
 pub(super) fn matches_path(pattern: &str, path: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => path.starts_with(prefix),
@@ -244,7 +254,7 @@ impl Quotas {
             .get_or_init(|| QuotaIndex::new(scopes))
     }
 
-    /// Whether it must be known which role a login to the mount with this accessor is for.
+    /// Whether the mount with this accessor has a role-specific rate limit, so that a login's role must be resolved.
     pub(crate) fn needs_login_role(&self, accessor: &str) -> bool {
         let entry = self.rate_index().0.get(accessor);
         entry.is_some_and(|entry| entry.names.keys().any(|role| !role.is_empty()))
@@ -258,7 +268,7 @@ impl RateLimitWindow {
         now_ms: u64,
     ) -> RateLimitDecision {
         let interval_ms = rate.interval.0.saturating_mul(1000).max(1000);
-        // The clock was set back: nobody is to wait until it has caught up. Less than an interval is requests that overtake each other.
+        // If the clock was set back, shift the window so that the client need not wait for it to catch up. A step of less than an interval comes from requests that arrive out of order.
         if now_ms.saturating_add(interval_ms) < self.started_ms {
             self.blocked_until_ms = self
                 .blocked_until_ms
@@ -266,12 +276,14 @@ impl RateLimitWindow {
             self.started_ms = now_ms;
         }
         if now_ms >= self.started_ms.saturating_add(interval_ms) {
-            (self.started_ms, self.request_count) = (now_ms, 0);
+            self.started_ms = now_ms;
+            self.request_count = 0;
         }
+
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "a rate is positive, and a cast of a large one gives the largest number"
+            reason = "a rate is positive, and the cast saturates for a large one"
         )]
         let limit = (rate.rate.round() as u64).max(1);
         let secs_until = |end_ms: u64| end_ms.saturating_sub(now_ms).div_ceil(1000);
@@ -283,6 +295,7 @@ impl RateLimitWindow {
             self.blocked_until_ms =
                 now_ms.saturating_add(rate.block_interval.0.saturating_mul(1000));
         }
+
         let window_end_ms = self.started_ms.saturating_add(interval_ms);
         RateLimitDecision {
             is_rejected,

@@ -1,8 +1,8 @@
-//! Settles debts: revokes the secrets of leases that have ended.
+//! Executes pending revocations: revokes the secrets of leases that have expired or were revoked.
 //!
 //! Invariants
-//! - A debt stays until its engine says that nothing is left, or an operator that it does not matter.
-//! - What cannot be revoked holds up no other revocation: it is tried again by itself, each time later.
+//! - A pending revocation remains until its engine reports success, or an operator forces its removal.
+//! - A failed revocation blocks no others. It is retried automatically, with exponential backoff.
 
 use std::{pin::pin, time::Instant};
 
@@ -28,14 +28,14 @@ use crate::{
     storage::{Batch, FolderCursor, Layer, Storage, StorageError},
 };
 
-/// Debts of one mount that are settled at a time.
+/// The number of revocations of one mount that run concurrently.
 const CONCURRENT_REVOCATIONS: usize = 8;
-/// Times that a settlement is decided anew because something of the mount has changed.
+/// How often a revocation is attempted while concurrent changes to the mount's data interfere.
 const MAX_ATTEMPTS: usize = 8;
-/// Seconds until the second attempt; then twice as many each time, up to [`MAX_BACKOFF_SECS`].
+/// The delay before the second attempt. It doubles with each attempt, up to [`MAX_BACKOFF_SECS`].
 const INITIAL_BACKOFF_SECS: u64 = 10;
 const MAX_BACKOFF_SECS: u64 = 600;
-/// Longest error text that is kept, characters.
+/// The maximum length of the stored error message.
 const MAX_ERROR_CHARS: usize = 240;
 const ERRORS_METRIC: &str = "vault.expire.lease_expiration.error";
 
@@ -44,18 +44,18 @@ static REVOKE_TIMER: Timer = Timer::new(
     "Time that a secrets engine takes to revoke the secret of a lease, in milliseconds",
 );
 
-/// How it went with a debt.
+/// The result of an attempt at a pending revocation.
 #[derive(Debug)]
 pub(crate) enum RevocationOutcome {
-    /// Nothing is left.
+    /// The secret is revoked, or there was nothing to revoke.
     Revoked,
-    /// The other system refuses this one.
+    /// This revocation failed, but others in the same queue may succeed.
     Rejected(Failure),
-    /// It answers nobody.
+    /// The external system is unreachable, so the others in the same queue would fail too.
     Unreachable(Failure),
 }
 
-/// Tries to settle the debt at this place, and writes down how that went.
+/// Attempts the pending revocation at `queue_path`, and stores the outcome.
 pub(crate) async fn attempt_revocation(
     core: &Core,
     queue_path: &str,
@@ -63,9 +63,10 @@ pub(crate) async fn attempt_revocation(
     deadline: Instant,
 ) -> Result<RevocationOutcome, ApiError> {
     let storage = core.storage();
-    // Not a failed attempt, and no reason to forget the debt by force.
+    // A paused import does not count as a failed attempt, and must not let a forced revocation drop the record.
     let mounts = core.mounts().current(storage).await?;
     mounts.import.1.require_unpaused()?;
+
     for _ in 0..MAX_ATTEMPTS {
         let stored = match read(storage, queue_path).await {
             Err(error @ StorageError::Malformed(_)) => {
@@ -83,10 +84,11 @@ pub(crate) async fn attempt_revocation(
             commit(storage, batch, deadline).await?;
             return Ok(RevocationOutcome::Revoked);
         };
+
         let (mut batch, result) = match revoke_in_engine(core, &revocation, now_ms, deadline).await
         {
             Ok(batch) => (batch, RevocationOutcome::Revoked),
-            // Not the other system's doing: here and now nothing can be settled.
+            // The cluster, not the external system, has failed, so no outcome can be recorded now.
             Err(
                 error @ (Failure::NotLeader
                 | Failure::NoLeader
@@ -99,6 +101,7 @@ pub(crate) async fn attempt_revocation(
             }
             Err(error) => (Batch::default(), RevocationOutcome::Rejected(error)),
         };
+
         batch.check(
             format!("{PENDING_REVOCATIONS_FOLDER}/{queue_path}"),
             Precondition::ModIndex(mod_index),
@@ -114,26 +117,33 @@ pub(crate) async fn attempt_revocation(
                 record_failure(queue_path, revocation, &result, now_ms, &mut batch)?;
             }
         }
+
         match commit(storage, batch, deadline).await {
-            // Something of the mount has changed, or somebody else has settled it.
+            // The mount's data has changed, or another task has completed the revocation.
             Err(ApiError::Overtaken) => continue,
             committed => committed?,
         }
-        let outcome_label = match &result {
-            RevocationOutcome::Revoked => "done",
-            RevocationOutcome::Rejected(_) => "refused",
-            RevocationOutcome::Unreachable(_) => "away",
-        };
-        counter!("strongroom.leases_taken_back_total", "outcome" => outcome_label).increment(1);
-        let has_failed = !matches!(result, RevocationOutcome::Revoked);
-        describe_counter!(
-            ERRORS_METRIC,
-            "Failed attempts to revoke the secret of a lease"
-        );
-        counter!(ERRORS_METRIC, "namespace" => namespace).increment(has_failed.into());
+
+        record_metrics(&result, namespace);
         return Ok(result);
     }
     Err(ApiError::Overtaken)
+}
+
+fn record_metrics(outcome: &RevocationOutcome, namespace: String) {
+    let outcome_label = match outcome {
+        RevocationOutcome::Revoked => "done",
+        RevocationOutcome::Rejected(_) => "refused",
+        RevocationOutcome::Unreachable(_) => "away",
+    };
+    counter!("strongroom.leases_taken_back_total", "outcome" => outcome_label).increment(1);
+
+    let has_failed = !matches!(outcome, RevocationOutcome::Revoked);
+    describe_counter!(
+        ERRORS_METRIC,
+        "Failed attempts to revoke the secret of a lease"
+    );
+    counter!(ERRORS_METRIC, "namespace" => namespace).increment(has_failed.into());
 }
 
 async fn revoke_in_engine(
@@ -143,7 +153,7 @@ async fn revoke_in_engine(
     deadline: Instant,
 ) -> Result<Batch, Failure> {
     let mounts = core.mounts().current(core.storage()).await?;
-    // One that is being removed can still do it, and has to.
+    // A mount that is being removed can and must still revoke its secrets.
     let Some(mount) = mounts.find_by_uuid(&revocation.mount) else {
         tracing::warn!("cannot revoke the secret of a lease, because its mount has been removed");
         return Ok(Batch::default());
@@ -160,7 +170,7 @@ fn delete_pending(queue_path: &str, batch: &mut Batch) {
     batch.delete(format!("{DUE_REVOCATIONS_FOLDER}/{queue_path}"));
 }
 
-/// Takes a debt out of its queue until `due_ms`.
+/// Marks a pending revocation as not due until `due_ms`.
 fn schedule_retry(queue_path: &str, due_ms: u64, batch: &mut Batch) {
     let retry_path = format!(
         "{EXPIRY_FOLDER}/{}/{REVOCATION_RETRY_TAG}{}",
@@ -171,7 +181,7 @@ fn schedule_retry(queue_path: &str, due_ms: u64, batch: &mut Batch) {
     batch.delete(format!("{DUE_REVOCATIONS_FOLDER}/{queue_path}"));
 }
 
-/// Writes down what was said. Refused, it is tried again later; if the system is away, as soon as that answers.
+/// Stores the error of a failed attempt. A rejected revocation is retried after a backoff. If the external system is unreachable, the revocation stays due and runs as soon as the system responds.
 fn record_failure(
     queue_path: &str,
     mut revocation: PendingRevocation,
@@ -189,6 +199,7 @@ fn record_failure(
             .min(MAX_BACKOFF_SECS);
         schedule_retry(queue_path, now_ms + backoff_secs * 1000, batch);
     }
+
     revocation.attempts = revocation.attempts.saturating_add(1);
     revocation.error = error.to_string().chars().take(MAX_ERROR_CHARS).collect();
     tracing::warn!(
@@ -212,30 +223,28 @@ async fn commit(storage: &Storage, batch: Batch, deadline: Instant) -> Result<()
     Ok(())
 }
 
-/// Settles what is due in a queue, `<mount's UUID>/<other system>`, several at a time. Stops when that system answers nobody: the rest is
-/// due as before. `tries`: one of them, whichever, to see whether it answers again.
+/// Runs the due revocations of a queue, `<mount UUID>/<external system>`, concurrently. Stops if that system is unreachable; the rest stay due. With `is_probe`, attempts just one of them to check whether the system responds again.
 pub(crate) async fn revoke_due(
     core: &Core,
     queue: &str,
     clock: RevocationClock,
     is_probe: bool,
 ) -> Result<RevocationOutcome, ApiError> {
-    let (due_folder, mut cursor) = (
-        format!("{DUE_REVOCATIONS_FOLDER}/{queue}"),
-        FolderCursor::default(),
-    );
+    let due_folder = format!("{DUE_REVOCATIONS_FOLDER}/{queue}");
+    let mut cursor = FolderCursor::default();
     loop {
         let mut names = cursor
             .remaining_names(core.storage(), &due_folder, PAGE_SIZE)
             .await?;
         if is_probe && !names.is_empty() {
-            // Not always the same, should it be the only one that does not work.
+            // Vary the choice, in case one revocation is the only one that fails.
             let now_ms = usize::try_from(clock.now_ms()).unwrap_or_default();
             names = vec![names.swap_remove(now_ms % names.len())];
         }
         if names.is_empty() {
             return Ok(RevocationOutcome::Revoked);
         }
+
         let queue_paths = names.into_iter().map(|name| format!("{queue}/{name}"));
         let outcomes = revoke_concurrently(core, queue_paths.collect(), clock).await?;
         for (_, outcome) in outcomes {
@@ -249,22 +258,24 @@ pub(crate) async fn revoke_due(
     }
 }
 
-/// How each of them went; the first to find that the system answers nobody is the last that is begun.
+/// Attempts the revocations and returns their outcomes. Starts no more after one finds the external system unreachable.
 async fn revoke_concurrently(
     core: &Core,
     queue_paths: Vec<String>,
     clock: RevocationClock,
 ) -> Result<Vec<(String, RevocationOutcome)>, ApiError> {
     let attempt = |queue_path: String| async move {
-        let results = attempt_revocation(core, &queue_path, clock.now_ms(), clock.deadline()).await;
-        (queue_path, results)
+        let result = attempt_revocation(core, &queue_path, clock.now_ms(), clock.deadline()).await;
+        (queue_path, result)
     };
     let attempts = stream::iter(queue_paths.into_iter().map(attempt));
     let mut attempts = pin!(attempts.buffer_unordered(CONCURRENT_REVOCATIONS).fuse());
-    let (mut results, mut conflicted) = (Vec::new(), Vec::new());
+
+    let mut results = Vec::new();
+    let mut conflicted = Vec::new();
     loop {
         let (queue_path, outcome) = match attempts.next().await {
-            // Those that write to the same place, as certificates to their list, go one by one at the end.
+            // Revocations that write the same row, such as certificates and their CRL, conflict. They run one at a time at the end.
             Some((queue_path, Err(ApiError::Overtaken))) => {
                 conflicted.push(queue_path);
                 continue;
@@ -285,7 +296,7 @@ async fn revoke_concurrently(
     Ok(results)
 }
 
-/// Settles one debt now.
+/// Executes one pending revocation now.
 ///
 /// # Errors
 /// As [`revoke_matching`].
@@ -305,10 +316,10 @@ pub(crate) async fn revoke_one(
     }
 }
 
-/// Settles now those of `pending` whose lease ID `is_wanted`. `by_force`: what cannot be revoked is forgotten.
+/// Executes the pending revocations in `scan` whose lease ID passes `filter`. With `force`, those that fail are dropped.
 ///
 /// # Errors
-/// What the engine said, if something is left. It is tried again without anybody asking.
+/// The engine's first error, if a revocation remains pending. It is retried in the background.
 pub(crate) async fn revoke_matching(
     core: &Core,
     mut scan: PendingRevocationScan,
@@ -316,11 +327,13 @@ pub(crate) async fn revoke_matching(
     force: bool,
     clock: RevocationClock,
 ) -> Result<(), Failure> {
-    let (mut failure, mut unreachable_queue) = (None, None);
+    let mut failure = None;
+    let mut unreachable_queue = None;
     while let Some(mut page) = scan.next_page(core.storage()).await? {
         page.retain(|revocation| filter(&revocation.id));
         let mut remaining: Vec<_> = page.iter().map(PendingRevocation::queue_path).collect();
-        // By force no system is waited for again and again, but each is tried.
+
+        // A forced revocation tries every external system, but waits for an unreachable one only once.
         let queue = page
             .first()
             .map(|first| format!("{}/{}", first.mount, first.system));
@@ -340,6 +353,7 @@ pub(crate) async fn revoke_matching(
         if is_unreachable {
             unreachable_queue = queue;
         }
+
         if force {
             let mut batch = Batch::default();
             for queue_path in &remaining {
@@ -350,5 +364,9 @@ pub(crate) async fn revoke_matching(
             break;
         }
     }
-    failure.filter(|_| !force).map_or(Ok(()), Err)
+
+    match failure {
+        Some(error) if !force => Err(error),
+        Some(_) | None => Ok(()),
+    }
 }

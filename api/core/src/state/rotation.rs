@@ -1,8 +1,8 @@
 //! Automatic rotation and retirement of barrier keys: the settings, and whether either is due.
 //!
-//! In: settings stored behind the barrier, facts about the active key, the time. Out: whether to rotate.
+//! The decision depends on the stored settings, the status of the active key, and the time.
 //!
-//! Invariant: unless an operator turns it off, a key is replaced long before it has encrypted as many values as it may.
+//! Invariant: unless an operator disables it, a key is rotated well before it reaches its limit of encryptions.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,13 +13,12 @@ use crate::{
     storage::{Layer, Storage, StorageError},
 };
 
-/// Values that a key may encrypt before it is replaced by itself. Vault's: 90 % of what NIST SP 800-38D §8.3 allows.
+/// The number of encryptions after which a key is rotated automatically. This is Vault's value: 90% of what NIST SP 800-38D §8.3 allows.
 const MAX_OPERATIONS: u64 = 3_865_470_566;
-/// Fewer would mean rotating all the time.
+/// A lower limit would cause constant rotation.
 const MIN_OPERATIONS: u64 = 1_000_000;
-/// Seconds.
 const MIN_INTERVAL_SECS: u64 = 24 * 3600;
-/// As long as a token lives at most by default: batch tokens are encrypted by the barrier and kept by clients.
+/// The default maximum TTL of a token. Batch tokens are encrypted by the barrier and held by clients, so they need their key for that long.
 const DEFAULT_RETIRE_AFTER_SECS: u64 = 768 * 3600;
 
 /// The automatic rotation settings of the barrier key.
@@ -53,7 +52,7 @@ impl StoredRecord for RotationConfig {
 }
 
 impl RotationConfig {
-    /// What is stored, or the default.
+    /// Returns the stored configuration, or the default.
     ///
     /// # Errors
     /// `Malformed` for an entry that does not parse.
@@ -66,7 +65,7 @@ impl RotationConfig {
             .map_err(|_| StorageError::Malformed(Self::FOLDER))
     }
 
-    /// Finds what cannot be, in Vault's words.
+    /// Validates the settings, with Vault's error messages.
     pub(crate) fn validate(&self) -> Result<(), Failure> {
         if !(MIN_OPERATIONS..=MAX_OPERATIONS).contains(&self.max_operations) {
             return Err(Failure::BadRequest(format!(
@@ -81,7 +80,7 @@ impl RotationConfig {
         Ok(())
     }
 
-    /// Which of `terms`, ascending with the time when each was installed, were replaced so long ago that they may be forgotten.
+    /// The terms whose keys were replaced long enough ago to be deleted. `terms` is in ascending order, each with its installation time.
     #[must_use]
     pub fn retired(&self, terms: &[(u32, u64)], now_ms: u64) -> Vec<u32> {
         let pairs = terms.iter().zip(terms.iter().skip(1));
@@ -91,7 +90,7 @@ impl RotationConfig {
         retirable.map(|((term, _), _)| *term).collect()
     }
 
-    /// Why the active key is to be replaced now, for the log; `None`: it is not.
+    /// Why the active key must be rotated now, for the log. `None` if no rotation is due.
     #[must_use]
     pub fn rotation_reason(&self, key: &BarrierKeyStatus, now_ms: u64) -> Option<&'static str> {
         if !self.enabled {

@@ -1,6 +1,6 @@
-//! The answer to "may this seal key be destroyed?", for each physical key.
+//! The report on whether each physical seal key may be destroyed.
 //!
-//! Invariant: a key may be destroyed only if there is no [`KeyRetentionReason`] against it, and whatever is unknown is a reason.
+//! Invariant: a key may be destroyed only if it has no [`KeyRetentionReason`], and anything unknown counts as a reason.
 
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -109,7 +109,7 @@ pub enum ReasonCode {
     ClusterChanged,
 }
 
-/// For a node that only lists its keys, and cannot ask other members.
+/// Lists the keys as not destroyable, for a node that cannot query the other members.
 pub(crate) fn list_unchecked_keys(keys: ClusterKeys, counts: &ValueCounts) -> Vec<PhysicalKey> {
     let physical_keys = keys.seal.into_iter().map(|key| PhysicalKey {
         seal_type: key.seal.clone(),

@@ -1,4 +1,4 @@
-//! The stored CORS and UI header settings, which every node knows as of the same moment as the mounts.
+//! The stored CORS and UI header settings. They are loaded with the mount table, so both are always of the same version.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::StoredRecord;
 
-/// What is stored.
+/// The stored settings for browsers.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct WebSettings {
     pub(crate) cors: CorsConfig,
-    /// By name, in small letters.
+    /// The custom UI headers, by lowercase name.
     pub(crate) headers: BTreeMap<String, Vec<String>>,
 }
 

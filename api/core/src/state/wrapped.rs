@@ -1,10 +1,8 @@
 //! Where a wrapped response is stored, and which layer it has: that of the mount that produced it.
 //!
 //! Invariants
-//! - The wrapping token names that mount by its UUID, because the creation path may be one that only passed the response on, such as
-//!   `sys/mfa/validate`. For a token that does not, the creation path decides.
-//! - A wrapped response is read in whichever layer it has, and without the cache. Requiring a layer would not stop a forger who has the
-//!   barrier key, because the token has only the barrier.
+//! - The wrapping token identifies that mount by its UUID, because the creation path may have only passed the response on, as `sys/mfa/validate` does. For a token without the UUID, the creation path decides.
+//! - A wrapped response is read in whichever layer it has, and without the cache. Requiring a layer would not stop a forger who has the barrier key, because only the barrier protects the token.
 
 use strongroom_kit::{Feature, record};
 
@@ -20,7 +18,7 @@ const UNCACHED: Layer = Layer::Direct { cached: false };
 
 /// The mount that produced a response.
 pub(crate) struct ResponseOrigin {
-    /// Its UUID. The mount may have been disabled since.
+    /// The mount's UUID. The mount may have been disabled since.
     pub(crate) mount_uuid: String,
     /// The layer that copies of the response should have.
     pub(crate) layer: Layer,
@@ -34,7 +32,7 @@ impl ResponseOrigin {
         }
     }
 
-    /// Of the response at `path`, which belongs to the wrapping token `entry`. If its mount is gone, it keeps the layer that it has.
+    /// The origin of the response at `path`, which belongs to the wrapping token `entry`. If its mount is gone, the response keeps its current layer.
     pub(crate) async fn for_wrapped_response(
         storage: &Storage,
         table: &MountTable,
@@ -106,12 +104,14 @@ pub(crate) async fn wrapping_token_at(
     else {
         return Ok(None);
     };
+
     let accessor_path = format!("{}/{owner}", token::ACCESSORS_FOLDER);
     let Some(id) =
         read_if_undamaged(storage, &cubbyhole.namespace.storage_path(accessor_path)).await?
     else {
         return Ok(None);
     };
+
     let entry_path = format!(
         "{}/{}",
         token::NON_ROOT_TOKENS_FOLDER,
@@ -122,7 +122,7 @@ pub(crate) async fn wrapping_token_at(
     Ok(entry.filter(is_wrapping_token))
 }
 
-/// A damaged token must not stop the report or a conversion.
+/// Treats a damaged value as missing: a damaged token must not stop the seal report or a conversion.
 async fn read_if_undamaged(storage: &Storage, path: &str) -> Result<Option<Vec<u8>>, StorageError> {
     match storage.get(path, Layer::Barrier).await {
         Ok(entry) => Ok(entry.map(|entry| entry.value.to_vec())),

@@ -1,4 +1,4 @@
-//! Changes on logical paths that are applied as a whole, and their encryption.
+//! Atomic batches of changes to logical paths, and their encryption.
 
 use std::collections::HashMap;
 
@@ -10,13 +10,13 @@ use zeroize::Zeroizing;
 use super::{Layer, LayerSource, ReencryptedValue, local::is_cluster_local};
 use crate::ports::{Barrier, BarrierError, Precondition, RequestId, SealWrap, StoredBatch};
 
-/// Written by every command that holds a value which one of several seals has not wrapped. Only its log index counts.
+/// A marker that every command writes if it has a value that one of several seals has not wrapped. Only its log index matters.
 pub const PARTLY_WRAPPED: &str = "sys/partly-wrapped";
 
-/// Values of one command that the HSM is given at a time for direct seal wrap.
+/// The number of concurrent HSM calls for the directly wrapped values of one command.
 const CONCURRENT_DIRECT_WRAPS: usize = 16;
 
-/// Changes on logical paths, applied as a whole.
+/// Changes to logical paths that are applied atomically.
 #[derive(Default)]
 pub struct Batch {
     checks: Vec<(String, Precondition)>,
@@ -29,14 +29,14 @@ pub struct Batch {
     pub(super) layer_sources: Vec<LayerSource>,
 }
 
-/// The stored keys of the first few paths that a request has read. Its command names these again, to check and to write them.
+/// The stored keys of the first few paths that a request has read. Its command needs them again for preconditions and writes.
 #[derive(Default)]
 pub(crate) struct StoredKeyMemo(Vec<(String, Vec<u8>)>);
 
 impl StoredKeyMemo {
     const MAX_ENTRIES: usize = 4;
 
-    /// `key`: what [`Storage::stored_key`](super::Storage::stored_key) gave for `path`.
+    /// Remembers `key`, the result of [`Storage::stored_key`](super::Storage::stored_key) for `path`.
     pub(crate) fn add(&mut self, path: String, key: Vec<u8>) {
         if self.0.len() < Self::MAX_ENTRIES {
             self.0.push((path, key));
@@ -56,7 +56,7 @@ impl StoredKeyMemo {
 }
 
 impl Batch {
-    /// An empty one, for the storage that `known` are of.
+    /// Creates an empty batch that reuses `stored_keys`. It must be committed to the storage that they came from.
     pub(crate) fn with_stored_keys(stored_keys: StoredKeyMemo) -> Self {
         Self {
             stored_keys,
@@ -64,13 +64,13 @@ impl Batch {
         }
     }
 
-    /// Requires `expect` of the value at `path`.
+    /// Adds a precondition on the value at `path`.
     pub fn check(&mut self, path: impl Into<String>, precondition: Precondition) -> &mut Self {
         self.checks.push((path.into(), precondition));
         self
     }
 
-    /// Requires `expect` of the value at a key from [`Storage::stored_key`](super::Storage::stored_key).
+    /// Adds a precondition on the value at a key from [`Storage::stored_key`](super::Storage::stored_key).
     pub fn check_stored(&mut self, key: Vec<u8>, precondition: Precondition) -> &mut Self {
         self.stored_checks.push((key, precondition));
         self
@@ -81,7 +81,7 @@ impl Batch {
         self.layer_sources.push(source);
     }
 
-    /// Adds all of `more`.
+    /// Adds all preconditions and changes of `other`.
     pub fn append(&mut self, mut other: Self) {
         self.checks.append(&mut other.checks);
         self.layer_sources.append(&mut other.layer_sources);
@@ -92,14 +92,14 @@ impl Batch {
         self.stored_deletes.append(&mut other.stored_deletes);
     }
 
-    /// Adds conditions and changes that need no encryption any more, such as those of wrapped keys.
+    /// Adds preconditions and changes that are already encrypted, such as those of wrapped keys.
     pub fn append_stored(&mut self, other: StoredBatch) {
         self.stored_checks.extend(other.checks);
         self.stored_puts.extend(other.puts);
         self.stored_deletes.extend(other.deletes);
     }
 
-    /// Its writes and then its deletions (`None`), by logical path. Conditions and changes by stored key are dropped.
+    /// Returns the writes, then the deletions (`None`), by logical path. Preconditions and changes by stored key are dropped.
     pub(crate) fn into_changes(self) -> Vec<(String, Option<(ZeroizingVec, Layer)>)> {
         let puts = self.puts.into_iter();
         let puts = puts.map(|(path, value, layer)| (path, Some((value, layer))));
@@ -107,7 +107,7 @@ impl Batch {
         puts.chain(deletes).collect()
     }
 
-    /// Whether it would change something.
+    /// Whether the batch has any writes or deletions.
     #[must_use]
     pub fn has_changes(&self) -> bool {
         !(self.puts.is_empty()
@@ -116,7 +116,7 @@ impl Batch {
             && self.stored_deletes.is_empty())
     }
 
-    /// Whether it would change what a DR secondary gets from its primary. A renewed value keeps its content.
+    /// Whether the batch changes data that a DR secondary receives from its primary. Re-encrypted values do not count, because their content is unchanged.
     pub(super) fn changes_replicated(&self, barrier: &dyn Barrier) -> Result<bool, BarrierError> {
         for key in &self.stored_deletes {
             if barrier
@@ -132,7 +132,7 @@ impl Batch {
             .any(|path| !is_cluster_local(path)))
     }
 
-    /// Whether it would write at `path`.
+    /// Whether the batch writes `path`.
     #[must_use]
     pub fn writes(&self, path: &str) -> bool {
         self.puts.iter().any(|(written, _, _)| written == path)
@@ -144,7 +144,7 @@ impl Batch {
         self
     }
 
-    /// Writes what [`Storage::renew`](super::Storage::renew) gave, unless something else was written meanwhile, or the keys were replaced again.
+    /// Writes a result of [`Storage::reencrypt`](super::Storage::reencrypt), on the precondition that neither the value nor the keys have changed since.
     pub(crate) fn put_reencrypted(&mut self, reencrypted: ReencryptedValue) -> &mut Self {
         self.check_stored(
             reencrypted.key.clone(),
@@ -170,16 +170,17 @@ impl Batch {
         self
     }
 
-    /// Removes a value by its stored key, as [`Storage::stored_keys`](super::Storage::stored_keys) gives it.
+    /// Removes a value by its stored key, as [`Storage::stored_keys`](super::Storage::stored_keys) returns it.
     pub fn delete_stored(&mut self, key: Vec<u8>) -> &mut Self {
         self.stored_deletes.push(key);
         self
     }
 }
 
-/// A batch ready for the store, and the barrier ciphertext of its wrapped values by stored key; `None` if that is not to be cached.
+/// A batch that is ready for the store.
 pub(crate) struct EncryptedBatch {
     pub(crate) batch: StoredBatch,
+    /// The barrier ciphertext of each seal-wrapped value by stored key, or `None` if it must not be cached.
     pub(super) unwrapped: HashMap<Vec<u8>, Option<Bytes>>,
 }
 
@@ -190,23 +191,26 @@ pub(crate) async fn encrypt(
     batch: Batch,
     request_id: &RequestId,
 ) -> Result<EncryptedBatch, BarrierError> {
-    let (mut unwrapped, stored_keys) = (HashMap::new(), batch.stored_keys);
+    let mut unwrapped = HashMap::new();
+    let stored_keys = batch.stored_keys;
     let mut stored = StoredBatch {
         request_id: request_id.bytes(),
         seen_at: request_id.first_seen_index(),
         ..StoredBatch::default()
     };
+
     for (path, precondition) in batch.checks {
         stored
             .checks
             .push((stored_keys.stored_key(barrier, &path)?, precondition));
     }
     stored.checks.extend(batch.stored_checks);
+
     let mut direct_wraps = Vec::new();
     for (path, mut value, layer) in batch.puts {
         let key = stored_keys.stored_key(barrier, &path)?;
         let ciphertext = barrier.encrypt(&path, &value)?;
-        // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
+        // Clearing is faster: `zeroize` wipes a vector's contents byte by byte, but its spare capacity as a block.
         value.clear();
         let value = match layer {
             Layer::Barrier => ciphertext,
@@ -227,11 +231,13 @@ pub(crate) async fn encrypt(
                     let wrapped = seal_wrap.wrap_direct(&path, &ciphertext).await;
                     wrapped.map(|wrapped| (index, wrapped))
                 });
+                // A placeholder, replaced below with the HSM's result.
                 Vec::new()
             }
         };
         stored.puts.push((key, value.into()));
     }
+
     if !direct_wraps.is_empty() {
         let wrapped = stream::iter(direct_wraps).buffer_unordered(CONCURRENT_DIRECT_WRAPS);
         for (index, wrapped) in Box::pin(wrapped.try_collect::<Vec<_>>()).await? {
@@ -242,6 +248,7 @@ pub(crate) async fn encrypt(
             *value = wrapped.into();
         }
     }
+
     if stored
         .puts
         .iter()
@@ -252,6 +259,7 @@ pub(crate) async fn encrypt(
             .puts
             .push((barrier.key(PARTLY_WRAPPED)?, marker.into()));
     }
+
     for path in batch.deletes {
         stored.deletes.push(stored_keys.stored_key(barrier, &path)?);
     }

@@ -8,32 +8,31 @@ use strongroom_kit::store::{ParseFn, ParsedValue};
 
 use super::{Storage, StorageEntry, StorageError, pages::FolderIndexCache};
 
-/// Memory for unwrapped (still barrier-encrypted) values, bytes.
+/// The capacity of the cache of unwrapped values, which are still barrier-encrypted.
 pub(super) const UNWRAPPED_CACHE_BYTES: u64 = 32 << 20;
-/// From this length on, bytes, the store need not cache a value as well that is cached unwrapped.
+/// The size from which the store is told not to cache a value that is cached here unwrapped.
 const MIN_RELEASE_BYTES: usize = 4 << 10;
-/// Memory for parsed values, bytes.
+/// The capacity of the cache of parsed values.
 pub(super) const PARSED_CACHE_BYTES: u64 = 32 << 20;
-/// Stored keys that are remembered.
+/// The capacity of the cache of stored keys.
 pub(super) const STORED_KEY_CACHE_ENTRIES: usize = 1024;
-/// What a cache itself takes for one of them, bytes, roughly.
+/// The approximate memory overhead of one cache entry.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
-/// One entry for each key, or what is written over and over would fill them.
+/// Each cache has at most one entry per key, so that a frequently rewritten value cannot fill it.
 pub(super) struct StorageCaches {
-    /// By stored key: a value inside its seal wrap, and the log index of its write.
+    /// The log index and barrier ciphertext of seal-wrapped values, by stored key.
     pub(super) unwrapped: Cache<Vec<u8>, (u64, Bytes), StorageCacheWeighter>,
-    /// By logical path.
+    /// Parsed values by logical path.
     pub(super) parsed: Cache<String, CachedParsedValue, StorageCacheWeighter>,
-    /// By logical path: see [`Storage::cached_stored_key`].
+    /// Stored keys by logical path; see [`Storage::cached_stored_key`].
     pub(super) stored_keys: Cache<String, Vec<u8>>,
     /// Sorted names of the folders that clients are paging through.
     pub(super) pages: Arc<FolderIndexCache>,
 }
 
 impl Storage {
-    /// What `parse` makes of the value at `path`, in whichever layer, and the log index of its write; and the stored key of `path`.
-    /// `is_fixed`: no client has chosen the path, so it is cached too that nothing is there.
+    /// Returns the value at `path` as parsed by `parse`, with the log index of its write, and the stored key of `path`. The value may have any layer. With `caches_absence`, a missing value is cached too; use it only for paths that no client can choose.
     pub(crate) async fn get_parsed(
         &self,
         path: &str,
@@ -52,6 +51,7 @@ impl Storage {
             }
             None => self.stored_key(path)?.into(),
         };
+
         let (parsed_value, memory_bytes) =
             match Box::pin(self.read(path, &stored_key, None)).await? {
                 Some(StorageEntry { value, mod_index }) => {
@@ -61,6 +61,7 @@ impl Storage {
                 None if caches_absence => (None, 0),
                 None => return Ok((None, stored_key)),
             };
+
         let cached = CachedParsedValue {
             stored_key,
             parsed: parsed_value,
@@ -70,13 +71,13 @@ impl Storage {
         Ok((cached.parsed, cached.stored_key))
     }
 
-    /// The same for one of the few paths that most writes ask about; it is encrypted once.
+    /// Like [`Storage::stored_key`], but encrypts `path` only once. For the few paths that most writes check.
     pub(crate) fn cached_stored_key(&self, path: &str) -> Result<Vec<u8>, StorageError> {
         let keys = &self.caches.stored_keys;
         keys.get_or_insert_with(path, || self.stored_key(path))
     }
 
-    /// Caches a value, unless a newer one is there: unwrapping takes a while.
+    /// Caches an unwrapped value, unless a newer one was cached while it was being unwrapped.
     pub(super) fn cache_unwrapped(&self, key: Vec<u8>, mod_index: u64, ciphertext: &Bytes) {
         let cache = &self.caches.unwrapped;
         if cache
@@ -92,9 +93,9 @@ impl Storage {
         self.caches.unwrapped.clear();
     }
 
-    /// Spares the store its copy of a value of `len` bytes that is cached unwrapped.
+    /// Lets the store drop its own cached copy of a value of `len` bytes that is cached here unwrapped.
     pub(super) fn release_store_copy(&self, key: &[u8], len: usize) {
-        // What does not all fit here is better found in the store's cache, which is larger, than on the disk.
+        // If this cache is nearly full, keep the copy in the store's larger cache, so that an eviction here does not cause a disk read.
         if len >= MIN_RELEASE_BYTES
             && self.caches.unwrapped.weight() < UNWRAPPED_CACHE_BYTES / 4 * 3
         {
@@ -103,7 +104,7 @@ impl Storage {
     }
 }
 
-/// A cache of so many `bytes`.
+/// Creates a cache with a capacity of `bytes`.
 #[expect(clippy::expect_used, reason = "all options that it needs are set")]
 pub(super) fn new_cache<K: Eq + Hash, V: Clone>(bytes: u64) -> Cache<K, V, StorageCacheWeighter>
 where
@@ -113,7 +114,7 @@ where
         // No entry can be larger than a shard.
         .shards(4)
         .weight_capacity(bytes)
-        // By this it remembers what it has dropped, and so finds out what is read again. Nothing is allocated in advance.
+        // Sizes the history of evicted keys, by which the cache detects repeated reads. Nothing is allocated in advance.
         .estimated_items_capacity(bytes as usize / (2 * ENTRY_OVERHEAD_BYTES))
         .build();
     let options = options.expect("valid options");
@@ -125,17 +126,17 @@ where
     )
 }
 
-/// A parsed value, and where it is from.
+/// A parsed value and its stored key.
 #[derive(Clone)]
 pub(super) struct CachedParsedValue {
     pub(super) stored_key: Arc<[u8]>,
-    /// With the log index of its write. `None`: nothing is there, as with settings that nobody has changed.
+    /// The value and the log index of its write. `None` if nothing is stored, as for settings that were never changed.
     pub(super) parsed: Option<(ParsedValue, u64)>,
-    /// What the value takes, bytes.
+    /// The estimated memory use of the value.
     pub(super) memory_bytes: usize,
 }
 
-/// In bytes.
+/// Weighs cache entries in bytes.
 #[derive(Clone)]
 pub(super) struct StorageCacheWeighter;
 

@@ -24,24 +24,24 @@ static DELETE_TIMER: Timer = Timer::new(
     "Time to encrypt and commit a transaction, once for each value deleted, in milliseconds",
 );
 
-/// Bytes of values after which a background job ends its command, unless `max_entry_size` is low.
+/// The total size of values at which a background job finishes its command, unless `max_entry_size` is low.
 const MAINTENANCE_BATCH_BYTES: usize = 256 << 10;
 
-/// What a request that is carried out without leading was decided on, and how its write went.
+/// The reads that a request on a follower is based on, and the outcome of its write.
 #[derive(Debug, Default)]
 pub struct ReadSetGuard {
-    /// Stored keys and the log index of their last write when they were looked at.
+    /// Stored keys, each with the log index of its last write when it was read.
     read_set: Vec<(Vec<u8>, u64)>,
-    /// What was read later, outside the request's transaction.
+    /// Later reads, outside the request's transaction.
     side_reads: Mutex<Vec<(Vec<u8>, Precondition)>>,
-    /// One of them had changed, so that nothing was written.
+    /// Whether a value that was read had changed, so that nothing was written.
     has_conflict: AtomicBool,
-    /// Log index of the write.
+    /// The log index of the write.
     commit_index: AtomicU64,
 }
 
 impl ReadSetGuard {
-    /// A guard of what was looked at: stored keys and the log index of their last write.
+    /// Creates a guard for `read_set`: stored keys, each with the log index of its last write.
     #[must_use]
     pub fn new(read_set: Vec<(Vec<u8>, u64)>) -> Self {
         Self {
@@ -55,13 +55,13 @@ impl ReadSetGuard {
         side_reads.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a write was refused because something that was looked at had changed.
+    /// Whether the write was rejected because a value that was read had changed.
     #[must_use]
     pub fn had_conflict(&self) -> bool {
         self.has_conflict.load(Ordering::Relaxed)
     }
 
-    /// Log index of the write; 0 before it.
+    /// The log index of the write, or 0 before it is committed.
     #[must_use]
     pub fn commit_index(&self) -> u64 {
         self.commit_index.load(Ordering::Relaxed)
@@ -69,12 +69,12 @@ impl ReadSetGuard {
 }
 
 impl Storage {
-    /// Whether this node prepares a command without leading: see [`Storage::guarded`].
+    /// Whether this storage prepares a command on a node that need not be the leader; see [`Storage::guarded`].
     pub(crate) fn is_guarded(&self) -> bool {
         self.guard.is_some()
     }
 
-    /// If it does, makes the command conditional on what was just found under `key`.
+    /// On guarded storage, makes the command conditional on `key` still having this `mod_index`.
     pub(crate) fn record_read(&self, key: &[u8], mod_index: Option<u64>) {
         if let Some(guard) = &self.guard {
             let precondition = mod_index.map_or(Precondition::Absent, Precondition::ModIndex);
@@ -82,14 +82,12 @@ impl Storage {
         }
     }
 
-    /// Encrypts and replicates `batch`; returns its log index.
+    /// Encrypts and replicates `batch`, and returns its log index.
     ///
-    /// The same `request_id` is applied once, however often it comes: a request that commits more than once derives an id for
-    /// each time, see [`RequestId::step`].
+    /// A `request_id` is applied at most once, however often it is sent. A request that commits several times derives an ID for each commit with [`RequestId::derive_step`].
     ///
     /// # Errors
-    /// `CheckFailed`: decide again, under [`RequestId::again`]. A handler that has committed nothing before leaves that to whoever
-    /// called it.
+    /// After `CheckFailed`, recompute the batch and retry under [`RequestId::derive_retry`]. A handler that has not committed anything yet leaves that to its caller.
     pub async fn commit(
         &self,
         batch: Batch,
@@ -100,8 +98,7 @@ impl Storage {
         Ok(committed.await?.index)
     }
 
-    /// As [`Storage::commit`], for batches that the server sizes itself: rewrap, expiry, and removal of many entries. They may exceed
-    /// `max_entry_size`, because no client could make them smaller and they would fail forever.
+    /// Like [`Storage::commit`], for batches that the server sizes itself: rewrap, expiry, and bulk removal. They may exceed `max_entry_size`, because no client could make them smaller and they would fail forever.
     pub(crate) async fn commit_maintenance(
         &self,
         batch: Batch,
@@ -115,17 +112,15 @@ impl Storage {
         storage.commit(batch, request_id, deadline).await
     }
 
-    /// Bytes after which a background job ends its command. Half as much again still fits `max_entry_size`.
+    /// The size at which a background job finishes its command. One and a half times as much still fits `max_entry_size`.
     pub(crate) fn max_batch_bytes(&self) -> usize {
         MAINTENANCE_BATCH_BYTES.min(self.store.max_entry_size() / 2)
     }
 
-    /// As [`Storage::commit`], for a request that makes something up: `answer`, at most 32 KiB less what encryption adds, is remembered
-    /// with the outcome. With the log index comes `Some` if the request was carried out before: nothing of `batch` was written, and the
-    /// client is to get that first answer instead of this one.
+    /// Like [`Storage::commit`], for a request that generates something. `response`, at most 32 KiB minus the encryption overhead, is stored with the outcome. Returns the log index and, if the request was executed before, the original response. In that case nothing of `batch` was written, and the client must get the original response instead of this one.
     ///
     /// # Errors
-    /// As [`Storage::commit`]; `Unknown` also when the first answer cannot be read any more, because a restore has replaced the keys.
+    /// As [`Storage::commit`]. Also `Unknown` if the original response can no longer be decrypted, because a restore has replaced the keys.
     pub async fn commit_with(
         &self,
         batch: Batch,
@@ -141,11 +136,10 @@ impl Storage {
         Ok((committed.index, original_response))
     }
 
-    /// What came of the command that is named `request_id`, as far as this node has applied; see [`crate::ports::Store::outcome`].
+    /// The outcome of the command with this `request_id` in this node's applied state; see [`crate::ports::Store::outcome`].
     ///
     /// # Errors
-    /// `Unknown`: it was applied, and its answer cannot be read any more; see [`Storage::commit_with`]. `HsmUnavailable`: it was
-    /// applied, and its answer is seal-wrapped.
+    /// `Unknown` if it was applied and its response can no longer be decrypted; see [`Storage::commit_with`]. `HsmUnavailable` if it was applied and its response is seal-wrapped while the HSM is unavailable.
     pub async fn idempotency_record(
         &self,
         request_id: &RequestId,
@@ -163,7 +157,7 @@ impl Storage {
         })
     }
 
-    /// As [`Storage::commit_with`], for an `answer` that gets `layer`. The first answer is returned for [`Storage::decrypt_original_response`].
+    /// Like [`Storage::commit_with`], but encrypts `response` with `layer`. The original response is returned encrypted, for [`Storage::decrypt_original_response`].
     pub(crate) async fn commit_response(
         &self,
         mut batch: Batch,
@@ -177,13 +171,15 @@ impl Storage {
             let (key, precondition) = self.same_layer_precondition(&source).await?;
             batch.check_stored(key, precondition);
         }
-        // Before anything is encrypted: the keys may be replaced meanwhile.
+
+        // Read these before anything is encrypted, because the keys may be replaced meanwhile.
         let seal_key_version = self.barrier.keys_in_use().seal_key;
         let keyring_precondition = self.barrier.condition();
-        // After the condition: a node that has not heard of a demotion yet has an old one.
+        // Check the role after taking the precondition: a node that has not seen a demotion yet has an outdated precondition.
         if self.barrier.dr_role().is_secondary() && batch.changes_replicated(&*self.barrier)? {
             return Err(StoreError::Secondary.into());
         }
+
         let encrypted = encrypt(&*self.barrier, &*self.seal_wrap, batch, request_id).await?;
         let EncryptedBatch {
             mut batch,
@@ -196,6 +192,7 @@ impl Storage {
         if !(batch.puts.is_empty() && batch.deletes.is_empty() && batch.answer.is_empty()) {
             batch.checks.extend(keyring_precondition);
         }
+
         let mut wrapped_count = 0;
         for (key, value) in &batch.puts {
             if unwrapped.contains_key(key) {
@@ -203,13 +200,16 @@ impl Storage {
                 wrapped_count += 1;
             }
         }
-        let (puts, deletes) = (batch.puts.len(), batch.deletes.len());
+
+        let puts = batch.puts.len();
+        let deletes = batch.deletes.len();
         let result = self.send_to_store(batch, deadline).await;
         let elapsed = started_at.elapsed();
         PUT_TIMER.record(elapsed, puts);
         DELETE_TIMER.record(elapsed, deletes);
+
         let committed = match result {
-            // It may have been the keys, and whoever decides again needs the new ones.
+            // The keyring precondition may have failed, and the retry needs the new keys.
             Err(StoreError::CheckFailed) if self.guard.is_none() => {
                 self.barrier.catch_up().await?;
                 return Err(StoreError::CheckFailed.into());
@@ -217,8 +217,8 @@ impl Storage {
             result => result?,
         };
         request_id.mark_changed();
-        // Just written is often read next: saves the HSM a decryption. Only what is surely there: a repeated request was applied with
-        // the first copy's envelopes, and of two values for one key only one counts. Who reads next seldom comes to the same follower.
+
+        // A value is often read right after its write, so caching it saves an HSM decryption. Cache only what is certainly stored: a retried request was applied with the first copy's envelopes, and of two values for one key only one wins. A follower caches nothing, because the next read seldom reaches the same follower.
         if committed.first.is_none() && wrapped_count == unwrapped.len() && self.guard.is_none() {
             for (key, ciphertext) in unwrapped {
                 if let Some(ciphertext) = ciphertext {

@@ -7,14 +7,14 @@ use bytes::Bytes;
 
 use super::{Storage, StorageError};
 
-/// A position in one folder. Pages are no snapshot: a key that is written behind the position is not returned.
+/// A position in one folder. Pages are not a consistent view: a key that is written before the position is not returned.
 #[derive(Default)]
 pub(crate) struct FolderCursor {
     after: Option<Bytes>,
 }
 
 impl FolderCursor {
-    /// Whether it has not passed any key.
+    /// Whether the cursor has not passed any key yet.
     pub(crate) fn is_at_start(&self) -> bool {
         self.after.is_none()
     }
@@ -45,7 +45,7 @@ impl FolderCursor {
         decrypt_names(storage, folder, &keys)
     }
 
-    /// As [`FolderCursor::next_keys`], for a caller that deletes what it gets. It starts over at the end, and is empty only if the folder is.
+    /// Like [`FolderCursor::next_keys`], for a caller that deletes the keys. Wraps around at the end, so the result is empty only if the folder is.
     pub(crate) async fn remaining_keys(
         &mut self,
         storage: &Storage,
@@ -59,7 +59,7 @@ impl FolderCursor {
         Ok(keys)
     }
 
-    /// As [`FolderCursor::remaining_keys`], for the names in a folder that has no subfolders.
+    /// Like [`FolderCursor::remaining_keys`], for the names in a folder that has no subfolders.
     pub(crate) async fn remaining_names(
         &mut self,
         storage: &Storage,

@@ -1,8 +1,8 @@
-//! Why a value was not read or written.
+//! The errors of the storage layer.
 
 use crate::ports::{BarrierError, StoreError};
 
-/// Names one listing may return; more is refused rather than cut off.
+/// The maximum number of names in one listing. A larger listing fails instead of being truncated.
 pub const MAX_LISTED: usize = 1_000_000;
 
 /// Why a value was not read or written.

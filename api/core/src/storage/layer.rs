@@ -1,21 +1,18 @@
-//! How a value is protected at rest, and the condition that this has not changed.
+//! The encryption layers of stored values, and the precondition that a value's layer has not changed.
 
 use super::{Storage, StorageEntry, StorageError};
 use crate::ports::Precondition;
 
-/// How a value is protected at rest. Whoever writes a path and whoever reads it name the same one.
+/// How a value is encrypted at rest. The writer and the reader of a path must specify the same layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Layer {
-    /// By the barrier.
+    /// The barrier only.
     Barrier,
-    /// By the barrier, and on top of it by data keys that the HSM wraps. Many values share a data key, which is in the
-    /// node's memory for a while.
+    /// The barrier, plus a data key that the HSM wraps. Many values share a data key, which stays in the node's memory for a while.
     SealWrapped,
-    /// By the barrier, and on top of it by the HSM itself: nothing in a node's memory is enough to make such a value. Costs
-    /// a call of the HSM for each write.
+    /// The barrier, plus the HSM itself: nothing in a node's memory suffices to create such a value. Costs an HSM call for each write.
     HsmSealed,
-    /// By the barrier, and on top of it by the HSM itself, for values of any size: a mount with direct seal wrap. Costs an HSM call
-    /// for every 8 KiB that are written or read.
+    /// The barrier, plus the HSM itself, for values of any size in a mount with direct seal wrap. Costs an HSM call for every 8 KiB that are written or read.
     Direct {
         /// Whether the barrier ciphertext may be cached, so that a repeated read needs no HSM call.
         cached: bool,
@@ -23,13 +20,13 @@ pub enum Layer {
 }
 
 impl Layer {
-    /// Whether it is direct seal wrap, cached or not.
+    /// Whether this is direct seal wrap, cached or not.
     #[must_use]
     pub fn is_direct(self) -> bool {
         matches!(self, Self::Direct { .. })
     }
 
-    /// Whether a value may stay in memory without this layer.
+    /// Whether a value may be cached with this layer removed.
     pub(crate) fn is_cached(self) -> bool {
         self != Self::Direct { cached: false }
     }
@@ -43,15 +40,15 @@ impl Layer {
 /// A record that determines the layer of other values, as it was when that layer was chosen.
 pub(crate) struct LayerSource {
     pub(crate) path: String,
-    /// Log index of the write that was read.
+    /// The log index of the record's write that was read.
     pub(crate) mod_index: u64,
     pub(crate) layer: Layer,
-    /// The layer that a stored record prescribes.
+    /// Extracts the prescribed layer from a stored record.
     pub(crate) layer_of: fn(&[u8]) -> Option<Layer>,
 }
 
 impl Storage {
-    /// Whether the record prescribes another layer now.
+    /// Whether the record now prescribes a different layer.
     pub(crate) async fn has_layer_changed(
         &self,
         source: &LayerSource,
@@ -61,7 +58,7 @@ impl Storage {
         Ok(layer.is_some_and(|layer| layer != source.layer))
     }
 
-    /// The condition that the record still prescribes the same layer.
+    /// The precondition that the record still prescribes the same layer.
     pub(super) async fn same_layer_precondition(
         &self,
         source: &LayerSource,
@@ -72,8 +69,7 @@ impl Storage {
             .await
     }
 
-    /// The condition that the record at `path` is the one written at `written_at`, or a later one that `is_same`: a rewrap or a tune
-    /// writes it again.
+    /// The precondition that the record at `path` is the one written at `mod_index`, or a later one that passes `is_same`. A rewrap or a tune rewrites the record without a relevant change.
     pub(crate) async fn unchanged_precondition(
         &self,
         path: &str,

@@ -18,7 +18,7 @@ static LIST_TIMER: Timer = Timer::new(
     "Time to list and decrypt the names in a folder, in milliseconds",
 );
 
-/// What a listing has found so far.
+/// The result of a listing so far.
 #[derive(Default)]
 struct ListingState<T> {
     names: T,
@@ -26,10 +26,10 @@ struct ListingState<T> {
 }
 
 impl Storage {
-    /// Names directly under `folder` as of one moment, sorted; a name with a trailing slash is a folder.
+    /// The sorted names directly under `folder`, from one consistent view. A name with a trailing slash is a folder.
     ///
     /// # Errors
-    /// `TooManyNames` past [`MAX_LISTED`].
+    /// `TooManyNames` if there are more than [`MAX_LISTED`].
     pub async fn list(&self, folder: &str) -> Result<Vec<String>, StorageError> {
         let _timing = LIST_TIMER.start();
         let names = self.list_up_to(folder, MAX_LISTED + 1).await?;
@@ -39,7 +39,7 @@ impl Storage {
         Ok(names)
     }
 
-    /// Up to `most` of them, whichever: for who comes again until there are none.
+    /// Like [`Storage::list`], but returns an arbitrary subset of up to `limit` names. For callers that repeat until none are left.
     pub async fn list_up_to(
         &self,
         folder: &str,
@@ -47,7 +47,9 @@ impl Storage {
     ) -> Result<Vec<String>, StorageError> {
         let add = move |names: &mut Vec<String>, name| {
             let has_room = names.len() < limit;
-            names.extend(has_room.then_some(name));
+            if has_room {
+                names.push(name);
+            }
             has_room
         };
         let mut names = self.fold_names(folder, add).await?;
@@ -56,7 +58,7 @@ impl Storage {
         Ok(names)
     }
 
-    /// Calls `add` with the names directly under `folder` as of one moment, in no order, until it returns `false`.
+    /// Calls `add` with the names directly under `folder`, from one consistent view and in no particular order, until it returns `false`.
     pub(super) async fn fold_names<T: Default + Send + 'static>(
         &self,
         folder: &str,
@@ -64,10 +66,12 @@ impl Storage {
     ) -> Result<T, StorageError> {
         let prefix = self.barrier.prefix(folder)?;
         let state = Arc::new(Mutex::new(ListingState::<T>::default()));
-        let (shared_state, barrier) = (Arc::clone(&state), Arc::clone(&self.barrier));
+
+        let shared_state = Arc::clone(&state);
+        let barrier = Arc::clone(&self.barrier);
         let folder = folder.to_owned();
         let visitor = move |key: &[u8]| {
-            // Whoever asked has gone.
+            // Stop if the caller's future was dropped.
             if Arc::strong_count(&shared_state) == 1 {
                 return ControlFlow::Break(());
             }
@@ -86,18 +90,19 @@ impl Storage {
                 ControlFlow::Break(())
             }
         };
+
         self.store.walk(&prefix, Box::new(visitor)).await?;
         let ListingState { names, error } = std::mem::take(&mut *lock(&state));
         error.map_or(Ok(names), Err)
     }
 
-    /// How many values there are under `folder`, counted up to `most`.
+    /// The number of values under `folder`, counted up to `limit`.
     pub async fn count(&self, folder: &str, limit: usize) -> Result<usize, StorageError> {
         let prefix = self.barrier.prefix(folder)?;
         let total = Arc::new(AtomicUsize::new(0));
         let shared_total = Arc::clone(&total);
         let visitor = move |_: &[u8]| {
-            // Whoever asked has gone, or knows enough.
+            // Stop if the caller's future was dropped, or the limit is reached.
             if Arc::strong_count(&shared_total) == 1
                 || shared_total.fetch_add(1, Ordering::Relaxed) + 1 >= limit
             {
@@ -109,7 +114,7 @@ impl Storage {
         Ok(total.load(Ordering::Relaxed))
     }
 
-    /// Up to `limit` stored keys of everything under `folder`, for removing it.
+    /// Up to `limit` stored keys of the values under `folder`, for deleting them.
     pub async fn stored_keys(
         &self,
         folder: &str,
@@ -119,12 +124,12 @@ impl Storage {
         Ok(self.store.keys(&prefix, None, limit).await?)
     }
 
-    /// The bytes under a stored key, as they are stored.
+    /// The raw, encrypted bytes under a stored key.
     pub(crate) async fn stored_value(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
         Ok(self.store.get(key).await?.map(|stored| stored.value))
     }
 
-    /// Up to `limit` stored keys that sort after `after`, of everything under `folder` that is encrypted.
+    /// Up to `limit` stored keys that sort after `after`, of the encrypted values under `folder`.
     pub(crate) async fn keys_after(
         &self,
         folder: &str,

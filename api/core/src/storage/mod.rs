@@ -1,15 +1,12 @@
-//! The one place where store, barrier and seal wrap meet: logical path and plaintext ⇄ stored key and bytes.
+//! The storage layer, which combines the store, the barrier and seal wrap. It translates between logical paths with plaintext, and stored keys with ciphertext.
 //!
-//! In: logical paths (`core/mounts/…`), plaintext, a [`Layer`] per value. Out: plaintext with the log index it was
-//! written at; batches that are applied as a whole.
+//! Callers pass logical paths (`core/mounts/…`), plaintext and a [`Layer`] per value. Reads return plaintext with the log index of its write, and writes are atomic batches.
 //!
 //! Invariants
-//! - What leaves here for the store is ciphertext under an encrypted name.
-//! - The reader names the layer, never the stored bytes: else an attacker who knows the barrier's keys could take the HSM's layer
-//!   off a value by storing one without it.
-//! - A cached value has the log index it was written at. With its key that names one immutable value, and is compared with
-//!   what is stored, so an entry is never wrong and never needs to be invalidated. That nothing is stored is compared too.
-//! - Of seal-wrapped values only barrier ciphertext is cached, and not even that of an uncached layer. What is cached parsed holds no secret.
+//! - The store receives only ciphertext under encrypted names.
+//! - The reader specifies the layer; the stored bytes never decide it. Otherwise an attacker who knows the barrier keys could strip the HSM's layer from a value by storing one without it.
+//! - A cached value carries the log index of its write. Key and index identify one immutable value and are compared with storage on use, so an entry is never wrong and never needs to be invalidated. A cached absence is compared too.
+//! - Of a seal-wrapped value, only the barrier ciphertext is cached, and not even that for an uncached layer. Parsed values in the cache contain no secrets.
 
 mod batch;
 mod cache;
@@ -63,9 +60,9 @@ static GET_TIMER: Timer = Timer::new(
 
 /// A decrypted value and the log index it was written at.
 pub struct StorageEntry {
-    /// Plaintext; wiped on drop.
+    /// The plaintext. Zeroized on drop.
     pub value: Zeroizing<Vec<u8>>,
-    /// Log index of the write.
+    /// The log index of the write.
     pub mod_index: u64,
 }
 
@@ -76,7 +73,7 @@ pub struct Storage {
     barrier: Arc<dyn Barrier>,
     seal_wrap: Arc<dyn SealWrap>,
     caches: Arc<StorageCaches>,
-    /// Set on a copy for a request that this node carries out without leading; see [`Storage::guarded`].
+    /// Set on a copy for a request that this node executes without being the leader; see [`Storage::guarded`].
     guard: Option<Arc<ReadSetGuard>>,
     feature_level: Arc<AtomicU32>,
     /// Set on a copy for [`Storage::commit_maintenance`].
@@ -84,7 +81,7 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Storage on the node's replicated state.
+    /// Creates the storage layer on top of the node's replicated state.
     pub fn new(
         store: Arc<dyn Store>,
         barrier: Arc<dyn Barrier>,
@@ -113,14 +110,12 @@ impl Storage {
         self.feature_level.load(Ordering::Relaxed)
     }
 
-    /// Lets writes use `level`. It never falls: a restore brings a new `Storage`.
+    /// Lets writes use `level`. The level never decreases: a restore creates a new `Storage`.
     pub fn raise_feature_level(&self, level: u32) {
         self.feature_level.fetch_max(level, Ordering::Relaxed);
     }
 
-    /// The same storage for one request on a node that need not lead: what it commits is applied only if everything in
-    /// `guard` is still as it was looked at, which is checked where the command is applied, so that it is as good as a
-    /// look on the leader at that moment.
+    /// A copy of this storage for one request on a node that need not be the leader. Its commits are applied only if every read in `guard` is still current. That is checked when the command is applied, so the reads are as valid as reads on the leader at that moment.
     #[must_use]
     pub fn guarded(&self, guard: Arc<ReadSetGuard>) -> Self {
         Self {
@@ -139,7 +134,7 @@ impl Storage {
         self.store.wait_applied(index, deadline).await
     }
 
-    /// Log index this node has applied.
+    /// The log index that this node has applied.
     #[must_use]
     pub fn applied(&self) -> u64 {
         self.store.applied()
@@ -156,13 +151,13 @@ impl Storage {
         Ok(self.store.confirm_leader(term, deadline).await?)
     }
 
-    /// Log index that this node knows to be committed, applied here or not.
+    /// The highest log index that this node knows to be committed, whether or not it has applied it.
     #[must_use]
     pub fn committed(&self) -> u64 {
         self.store.committed()
     }
 
-    /// The barrier, for salts and facts.
+    /// The barrier, for HMACs, name encryption and key status.
     #[must_use]
     pub fn barrier(&self) -> &dyn Barrier {
         &*self.barrier
@@ -171,8 +166,7 @@ impl Storage {
     /// The value at `path`, which was written with `layer`.
     ///
     /// # Errors
-    /// `HsmUnavailable` for a wrapped value that is not cached while the HSM is away; `Damaged` when it does not
-    /// authenticate, or has another layer.
+    /// `HsmUnavailable` for an uncached seal-wrapped value while the HSM is unavailable. `Damaged` if the value fails authentication or has another layer.
     pub async fn get(
         &self,
         path: &str,
@@ -184,7 +178,7 @@ impl Storage {
         Ok(stored)
     }
 
-    /// [`Storage::get`]; without a `layer`, for a reader to whom the barrier is enough. `key`: the stored key of `path`.
+    /// Like [`Storage::get`], given the stored `key` of `path`. Without a `layer`, any layer is accepted, for a reader that needs only the barrier's protection.
     pub(crate) async fn read(
         &self,
         path: &str,
@@ -195,7 +189,7 @@ impl Storage {
         self.read_with(path, key, layer, is_cached).await
     }
 
-    /// As [`Storage::read`]. Unless it `is_cached`, the seal unwraps the value, and it does not stay in memory.
+    /// Like [`Storage::read`]. Unless `is_cached`, the seal unwraps the value on every read, and it is not cached.
     pub(crate) async fn read_with(
         &self,
         path: &str,
@@ -205,7 +199,7 @@ impl Storage {
     ) -> Result<Option<StorageEntry>, StorageError> {
         let _timing = GET_TIMER.start();
         let is_wrapped = is_cached && layer.is_some_and(|layer| layer != Layer::Barrier);
-        // Without the stored value, which the store may not have in memory any more.
+        // A cache hit needs only the log index, not the stored value, which the store may no longer have in memory.
         if is_wrapped
             && let Some((mod_index, ciphertext)) = self.caches.unwrapped.get(key)
             && self.store.mod_index(key).await? == Some(mod_index)
@@ -213,6 +207,7 @@ impl Storage {
             let value = self.decrypt(path, &ciphertext).await?;
             return Ok(Some(StorageEntry { value, mod_index }));
         }
+
         let Some(stored) = self.store.get(key).await? else {
             return Ok(None);
         };
@@ -236,11 +231,12 @@ impl Storage {
                 }
             }
         };
+
         let value = self.decrypt(path, &ciphertext).await?;
         Ok(Some(StorageEntry { value, mod_index }))
     }
 
-    /// Decrypts what the barrier of any node has encrypted for `path`.
+    /// Decrypts what the barrier of any node has encrypted for `path`, refreshing the keyring if necessary.
     ///
     /// # Errors
     /// As [`Barrier::decrypt`] and [`Barrier::catch_up`].
@@ -250,7 +246,7 @@ impl Storage {
         ciphertext: &[u8],
     ) -> Result<Zeroizing<Vec<u8>>, BarrierError> {
         match self.barrier.decrypt(path, ciphertext) {
-            // The key was replaced a moment ago.
+            // The key may have just been rotated.
             Err(BarrierError::UnknownTerm(_)) => {
                 self.barrier.catch_up().await?;
                 self.barrier.decrypt(path, ciphertext)
@@ -264,15 +260,14 @@ impl Storage {
         Ok(self.barrier.key(path)?)
     }
 
-    /// Log index of the last write at a stored key, without decrypting anything: whatever was derived from the value of
-    /// that index is still true.
+    /// The log index of the last write of a stored key, without decrypting anything. While it is unchanged, anything derived from the value is still valid.
     pub async fn mod_index(&self, stored_key: &[u8]) -> Result<Option<u64>, StorageError> {
         Ok(self.store.mod_index(stored_key).await?)
     }
 }
 
 impl Storage {
-    /// While a restore checks a snapshot, the HSM wraps by that snapshot's key. No walk would come back for such a value.
+    /// Rejects a value wrapped by an older seal key, which the HSM uses while a restore checks a snapshot. No rewrap would revisit such a value.
     fn reject_older_seal_key(
         &self,
         wrapped: &[u8],
@@ -310,7 +305,7 @@ impl Storage {
         self.seal_wrap.direct_refusal()
     }
 
-    /// The form of a mount's value.
+    /// The layer that a mount's stored value has, according to its header.
     pub(crate) fn layer_of(&self, stored: &[u8]) -> Layer {
         match self.seal_wrap.wrapped_by(stored) {
             None => Layer::Barrier,

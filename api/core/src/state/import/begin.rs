@@ -1,4 +1,4 @@
-//! What an import needs of the cluster, and its first command.
+//! Checks that the cluster is empty, and builds the first command of an import.
 
 use strongroom_kit::Failure;
 
@@ -10,7 +10,7 @@ use crate::{
 
 /// A discard rewrites all tokens that it keeps in one command.
 const MAX_ROOT_TOKENS: usize = 100;
-/// Names of one kind that an error shows.
+/// The maximum number of names of one kind that an error message lists.
 const MAX_LISTED_NAMES: usize = 5;
 /// Folders of the identity store, and what users call their records.
 const IDENTITY_FOLDERS: [(&str, &str); 5] = [
@@ -21,7 +21,7 @@ const IDENTITY_FOLDERS: [(&str, &str); 5] = [
     ("oidc-role", "OIDC roles"),
 ];
 
-/// Describes what the cluster holds that an import would overwrite or mix with. Empty: nothing.
+/// Describes the cluster's data that an import would overwrite or mix with. The result is empty if there is none.
 pub(crate) async fn describe_existing_data(
     storage: &Storage,
     table: &MountTable,
@@ -32,6 +32,7 @@ pub(crate) async fn describe_existing_data(
     policies.retain(|name| StoredPolicy::built_in(name).is_none());
     let all_mounts = table.mounts.values();
     let mounts = all_mounts.filter(|mount| mount.namespace.is_root() && !is_built_in(mount));
+
     let mut existing_data = Vec::new();
     for (kind, names) in [
         (
@@ -63,6 +64,7 @@ pub(crate) async fn describe_existing_data(
             storage.list_up_to(folder, MAX_LISTED_NAMES + 1).await?,
         ));
     }
+
     let mut folders = vec![(token::NON_ROOT_TOKENS_FOLDER.to_owned(), "non-root tokens")];
     if let Some(mount) = table.mounts.get("identity/") {
         folders.extend(
@@ -77,6 +79,7 @@ pub(crate) async fn describe_existing_data(
             existing_data.push(kind.to_owned());
         }
     }
+
     if storage
         .count(token::ROOT_TOKENS_FOLDER, MAX_ROOT_TOKENS + 1)
         .await?
@@ -92,10 +95,13 @@ fn format_names(kind: &str, mut names: Vec<String>) -> Option<String> {
         names.truncate(MAX_LISTED_NAMES);
         names.push("and more".to_owned());
     }
-    (!names.is_empty()).then(|| format!("{kind} ({})", names.join(", ")))
+    if names.is_empty() {
+        return None;
+    }
+    Some(format!("{kind} ({})", names.join(", ")))
 }
 
-/// The command that starts `import` in a cluster that has none.
+/// Builds the command that starts `import`, in a cluster without one.
 pub(crate) async fn begin(
     storage: &Storage,
     table: &MountTable,
@@ -108,6 +114,7 @@ pub(crate) async fn begin(
             existing_data.join("; ")
         )));
     }
+
     let root_tokens = storage
         .list_up_to(token::ROOT_TOKENS_FOLDER, MAX_ROOT_TOKENS)
         .await?;

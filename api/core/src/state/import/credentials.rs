@@ -14,7 +14,7 @@ use crate::{
     storage::{Batch, Storage},
 };
 
-/// A token with more ancestors is refused.
+/// The maximum number of ancestors that a token can have.
 pub const MAX_TOKEN_ANCESTORS: usize = token::MAX_ANCESTORS;
 
 /// A token, or something that belongs to one.
@@ -35,9 +35,9 @@ pub struct ImportedToken {
     pub token: Secret,
     /// The parent token itself; `None` for an orphan.
     pub parent: Option<Secret>,
-    /// Whether it is the parent of another.
+    /// Whether the token has child tokens.
     pub has_children: bool,
-    /// Its properties, except `parent`.
+    /// The token's properties, except `parent`.
     pub entry: TokenEntry,
 }
 
@@ -57,7 +57,7 @@ pub struct CubbyholeSecret {
 /// The lease of a secret. Times are milliseconds since the Unix epoch, and TTLs are seconds.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ImportedLease {
-    /// Its ID, with the namespace's path in front and without the namespace's ID at the end.
+    /// The lease ID, with the namespace's path as a prefix and without the namespace ID suffix.
     pub id: String,
     /// The UUID of the mount that issued it.
     pub mount: String,
@@ -69,9 +69,9 @@ pub struct ImportedLease {
     pub issued_ms: u64,
     /// When it expires.
     pub expires_ms: u64,
-    /// When it was last renewed; 0: never.
+    /// When it was last renewed, or 0 if never.
     pub renewed_ms: u64,
-    /// If set, the lease has ended by this time, and only its secret remains to be revoked.
+    /// If set, the lease has expired or was revoked by this time, and only its secret remains to be revoked.
     pub ended_ms: Option<u64>,
     /// See [`strongroom_kit::Lease::ttl`].
     pub ttl: u64,
@@ -84,7 +84,7 @@ pub struct ImportedLease {
 }
 
 impl ImportedCredential {
-    /// Adds the writes that store it to `batch`, without conditions. It reads nothing: items may come in any order.
+    /// Adds the writes that store the credential to `batch`, without preconditions. Reads nothing, so items may come in any order.
     pub(crate) fn write(
         self,
         storage: &Storage,
@@ -104,7 +104,7 @@ fn require_mount<'t>(mounts: &'t MountTable, uuid: &str) -> Result<&'t Mount, Fa
     mount.ok_or_else(|| Failure::BadRequest(format!("no mount has the UUID {uuid:?}")))
 }
 
-/// The stored name of `token`; empty without one.
+/// The salted ID under which `token` is stored, or an empty string for `None`.
 fn stored_id(storage: &Storage, token: Option<&Secret>) -> String {
     let id = token.map(|token| token::salted_id(storage.barrier(), token.reveal()));
     id.unwrap_or_default()
@@ -172,6 +172,7 @@ impl ImportedLease {
                 "the ID of an imported lease is not valid for its mount",
             ));
         }
+
         let entry = LeaseEntry {
             version: leases::ENTRY_VERSION,
             mount: self.mount,

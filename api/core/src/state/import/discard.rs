@@ -1,9 +1,9 @@
-//! Returns the cluster to empty. It only deletes: no engine runs, so nothing is revoked anywhere.
+//! Discards an import, which leaves the cluster empty. It only deletes data: no engine runs, so nothing is revoked in external systems.
 //!
 //! Invariants
-//! - What is left to do is what is still stored, and the state goes last: any leader can continue.
-//! - The entries of the tokens that it keeps are never deleted. Their indexes are, and the last command writes them again.
-//! - Caches need no notice: they compare log indexes, the mount table's version, or that of the rights.
+//! - The remaining work is whatever is still stored, and the import state is deleted last, so any leader can continue.
+//! - The entries of the kept tokens are never deleted. Their indexes are, and the last command writes them again.
+//! - Caches need no invalidation: they compare log indexes, the mount table version or the policy version.
 
 use std::{
     collections::BTreeSet,
@@ -34,11 +34,11 @@ use crate::{
     storage::{Batch, Storage},
 };
 
-/// How long one request deletes.
+/// How long one request keeps deleting before it responds.
 const ROUND_DURATION: Duration = Duration::from_secs(5);
-/// Mounts that one command removes.
+/// The maximum number of mounts that one command removes.
 const MOUNTS_PER_COMMAND: usize = 100;
-/// The folders below `sys` that are emptied. Tokens go before the policies that restrict them, and leases before what their end leaves.
+/// The folders below `sys` that are emptied, in order. Tokens precede the policies that restrict them, and leases precede the pending revocations that they leave.
 const SYS_FOLDERS_TO_CLEAR: [&str; 15] = [
     "token/id",
     "lease",
@@ -57,7 +57,7 @@ const SYS_FOLDERS_TO_CLEAR: [&str; 15] = [
     "token/ended",
 ];
 
-/// Discards for one round, and returns whether nothing is left. `caller`: the ID of a root token that stays valid.
+/// Runs one round of the discard, and returns whether it is complete. `caller_token_id` is the ID of a root token that stays valid.
 pub(crate) async fn discard(
     core: &Core,
     table: &MountTable,
@@ -66,12 +66,14 @@ pub(crate) async fn discard(
     request_id: &RequestId,
     deadline: Instant,
 ) -> Result<bool, Failure> {
-    let (storage, round_deadline) = (core.storage(), Instant::now() + ROUND_DURATION);
+    let storage = core.storage();
+    let round_deadline = Instant::now() + ROUND_DURATION;
     let mut import = ImportState::clone(&table.import.1);
     import.require_not_activated()?;
     if import.phase == ImportPhase::None {
         return Ok(true);
     }
+
     let is_new_caller = import.root_tokens.insert(caller_token_id.to_owned());
     let progress_index = if is_new_caller || import.phase != ImportPhase::Discarding {
         import.phase = ImportPhase::Discarding;
@@ -83,13 +85,14 @@ pub(crate) async fn discard(
         storage.commit_maintenance(batch, &id, deadline).await?
     } else {
         let progress = ImportProgress::read(storage).await?;
-        // Otherwise the record may be that of the next import.
-        let is_table_unchanged = core.mounts().current(storage).await?.version == table.version;
-        progress
-            .filter(|_| is_table_unchanged)
-            .ok_or(Failure::Overtaken)?
-            .1
+        // If the mount table has changed, the record may belong to the next import.
+        if core.mounts().current(storage).await?.version != table.version {
+            return Err(Failure::Overtaken);
+        }
+        let (_, progress_index) = progress.ok_or(Failure::Overtaken)?;
+        progress_index
     };
+
     let fence = ImportFence {
         storage,
         request_id,
@@ -99,6 +102,8 @@ pub(crate) async fn discard(
     if !delete_data(&fence, &import.root_tokens, round_deadline).await? {
         return Ok(false);
     }
+
+    // Remove the imported mounts in chunks, then reset everything else in one command.
     loop {
         let table = core.mounts().current(storage).await?;
         let all_mounts = table.mounts.values().map(|mount| &**mount);
@@ -112,6 +117,7 @@ pub(crate) async fn discard(
             storage.commit_maintenance(batch, &id, deadline).await?;
             return Ok(true);
         }
+
         let mut batch = Batch::default();
         table.rewrite(&[], &removed, &mut batch)?;
         fence.commit_maintenance(batch).await?;
@@ -121,7 +127,7 @@ pub(crate) async fn discard(
     }
 }
 
-/// Makes the `kept` tokens independent of parents and entities that are about to be deleted.
+/// Makes `kept_tokens` independent of parents and entities that are about to be deleted.
 async fn detach_kept_tokens(
     storage: &Storage,
     kept_tokens: &BTreeSet<String>,
@@ -151,7 +157,7 @@ async fn detach_kept_tokens(
     Ok(())
 }
 
-/// Deletes all data but the entries of the `kept` tokens. Returns `false` if `until` has passed first.
+/// Deletes all data except the entries of `kept_tokens`. Returns `false` if `round_deadline` passes first.
 async fn delete_data(
     fence: &ImportFence<'_>,
     kept_tokens: &BTreeSet<String>,
@@ -171,6 +177,7 @@ async fn delete_data(
     {
         return Ok(false);
     }
+
     let mut folders = SYS_FOLDERS_TO_CLEAR
         .map(|name| format!("sys/{name}"))
         .to_vec();
@@ -183,7 +190,7 @@ async fn delete_data(
     Ok(true)
 }
 
-/// Resets the built-in mounts and the settings, indexes the kept tokens, and deletes the state.
+/// Resets the built-in mounts and the settings, indexes the kept tokens, and deletes the import state.
 async fn final_batch(
     storage: &Storage,
     table: &MountTable,
@@ -208,15 +215,19 @@ async fn final_batch(
             token::ensure_parent_marker(storage, &stored_token.entry.parent, &mut batch).await?;
         }
     }
+
+    // Remove only the audit devices and headers that the import added.
     let mut audit = audit::AuditTable::clone(&table.audit.1);
-    let (devices, headers) = (&import.enabled_devices, &import.added_headers);
     audit
         .devices
-        .retain(|path, device| devices.get(path) != Some(&device.salt));
-    audit.headers.retain(|name, _| !headers.contains(name));
+        .retain(|path, device| import.enabled_devices.get(path) != Some(&device.salt));
+    audit
+        .headers
+        .retain(|name, _| !import.added_headers.contains(name));
     if audit != *table.audit.1 {
         put_setting(&audit, &mut batch)?;
     }
+
     batch.deletes([
         setting_path::<Quotas>(),
         setting_path::<WebSettings>(),

@@ -21,7 +21,7 @@ use crate::{
     storage::{Batch, Storage},
 };
 
-/// For the tests of all devices together, so that the request ends before its deadline.
+/// The total time for testing all devices, so that the request finishes before its deadline.
 const DEVICE_TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The body of the request that would enable a device.
@@ -34,16 +34,16 @@ struct ImportedDeviceSettings {
     options: Option<BTreeMap<String, String>>,
 }
 
-/// What the other nodes have found with [`test_devices`].
+/// The results of [`test_devices`] on the other nodes.
 #[derive(Default)]
 pub(crate) struct PeerDeviceTestResults {
-    /// Why a device fails on one of them, by path.
+    /// The error of each device that fails on some node, by device path.
     pub(crate) failures: BTreeMap<String, String>,
     /// Names of the nodes that did not respond.
     pub(crate) untested_nodes: Vec<String>,
 }
 
-/// Why devices of the import that is being loaded fail on this node, by path.
+/// Tests the audit devices of the import in progress on this node. Returns the errors by device path.
 pub(crate) async fn test_devices(
     storage: &Storage,
     table: &MountTable,
@@ -60,7 +60,7 @@ pub(crate) async fn test_devices(
     Ok(failures.collect())
 }
 
-/// The command that stores `import` as loaded, which is updated. The client has sent `items`.
+/// Marks `import` as loaded, and builds the command that stores it. `items` is the number of items that the client has sent.
 pub(crate) async fn finish(
     storage: &Storage,
     table: &MountTable,
@@ -75,11 +75,14 @@ pub(crate) async fn finish(
             progress.items
         )));
     }
+
     import.phase = ImportPhase::Loaded;
-    (import.batches, import.items) = (progress.batches, progress.items);
+    import.batches = progress.batches;
+    import.items = progress.items;
     let mut audit = AuditTable::clone(&table.audit.1);
     add_headers(progress.headers, &mut audit, import);
     add_devices(progress.devices, peer_results, &mut audit, import).await;
+
     let mut batch = Batch::default();
     if audit != *table.audit.1 {
         put_setting(&audit, &mut batch)?;
@@ -90,7 +93,7 @@ pub(crate) async fn finish(
     Ok(batch)
 }
 
-/// The cluster's own setting of a header stays.
+/// Adds the imported audited headers. A header that the cluster already audits keeps its setting.
 fn add_headers(headers: BTreeMap<String, bool>, audit: &mut AuditTable, import: &mut ImportState) {
     for (name, hmac) in headers {
         let problem = match audit.headers.get(&name) {
@@ -111,7 +114,7 @@ fn add_headers(headers: BTreeMap<String, bool>, audit: &mut AuditTable, import: 
     }
 }
 
-/// A device must work on every node: one whose devices all fail refuses every request.
+/// Enables the imported audit devices that work on every node. A node whose devices all fail rejects every request.
 async fn add_devices(
     devices: BTreeMap<String, PendingDevice>,
     peer_results: &PeerDeviceTestResults,
@@ -127,7 +130,8 @@ async fn add_devices(
             Ok(device) => {
                 if !peer_results.untested_nodes.is_empty() {
                     import.warnings.push(format!(
-                        "the audit device \"{path}/\" was enabled, but not tested on these nodes: {}; check that they can write to it",
+                        "the audit device \"{path}/\" was enabled, but not tested on these nodes: \
+                         {}; check that they can write to it",
                         peer_results.untested_nodes.join(", ")
                     ));
                 }
@@ -136,7 +140,8 @@ async fn add_devices(
             }
             Err(reason) => {
                 import.warnings.push(format!(
-                    "the audit device \"{path}/\" was not enabled: {reason}; the next device that is enabled at this path gets its salt"
+                    "the audit device \"{path}/\" was not enabled: {reason}; \
+                     the next device that is enabled at this path gets its salt"
                 ));
                 import.unused_salts.insert(path, pending.salt);
             }
@@ -144,7 +149,7 @@ async fn add_devices(
     }
 }
 
-/// The device, if it passes the checks of `sys/audit`.
+/// Runs the checks of `sys/audit`, and returns the device's record if they pass.
 async fn test_device(
     path: &str,
     pending: &PendingDevice,

@@ -1,4 +1,4 @@
-//! What `strongroom operator import` sends: records in this version's own formats, not yet encrypted.
+//! The items that `strongroom operator import` sends: records in this version's own formats, not yet encrypted.
 
 use std::fmt;
 
@@ -35,7 +35,7 @@ pub struct ImportedRow {
     pub mount: String,
     /// The path inside the mount's storage.
     pub path: String,
-    /// `None` deletes.
+    /// The value, or `None` to delete the row.
     #[serde(with = "optional_base64")]
     pub value: Option<ZeroizingVec>,
     /// Whether it is seal-wrapped, in a mount that has seal wrap.
@@ -48,7 +48,7 @@ impl fmt::Debug for ImportedRow {
     }
 }
 
-/// An audit device of the source.
+/// An audit device of the source cluster.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct AuditDevice {
     /// Its name, with a trailing slash.

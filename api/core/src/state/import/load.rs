@@ -1,6 +1,6 @@
 //! Stores a batch of items, in commands that fit `max_entry_size` unless a single item is larger.
 //!
-//! Invariant: each command records how many items are stored, so a retry continues behind them, under any leader.
+//! Invariant: each command records how many items are stored, so a retry resumes after them, under any leader.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -20,32 +20,33 @@ use crate::{
     storage::{Batch, Layer},
 };
 
-/// What encryption adds to each segment of a path, to a value, and seal wrap on top of that. Upper estimates, in bytes.
+/// Upper estimates of the bytes that encryption adds to each path segment and to a value, and that seal wrap adds on top.
 const SEGMENT_OVERHEAD_BYTES: usize = 24;
 const BARRIER_OVERHEAD_BYTES: usize = 48;
 const SEAL_WRAP_OVERHEAD_BYTES: usize = 512;
-/// Audit devices and audited headers together. They wait in the progress record.
+/// The limit on audit devices and audited headers together. They are held in the progress record until the import finishes.
 const MAX_AUDIT_SETTINGS: usize = 256;
 /// The folders of all mounts' data.
 pub(super) const DATA_FOLDERS: [&str; 2] = ["logical", "namespaces"];
 
-/// A path's new value; `None` deletes.
+/// A path's new value, or `None` to delete it.
 type ImportedChange = Option<(ZeroizingVec, Layer)>;
 
 struct ImportLoader<'a> {
     core: &'a Core,
     table: Arc<MountTable>,
     fence: ImportFence<'a>,
-    /// As it will be after the next command.
+    /// The progress as it will be after the next command.
     progress: ImportProgress,
-    /// The next command: the last change of each path, and their estimated size.
+    /// The last change of each path in the next command.
     changes: BTreeMap<String, ImportedChange>,
+    /// The estimated size of `changes`.
     pending_bytes: usize,
-    /// What an error calls the command's last item.
+    /// Describes the command's last item in error messages.
     last_item_description: String,
 }
 
-/// Stores the batch with the number `sequence` of the import `id`, unless that was done before.
+/// Stores batch number `sequence` of the import `id`, unless it is already stored.
 pub(crate) async fn load(
     core: &Core,
     (id, sequence): (&str, u64),
@@ -64,18 +65,20 @@ pub(crate) async fn load(
             progress.batches
         )));
     }
+
     let fence = ImportFence {
         storage,
         request_id,
         deadline,
         progress_index,
     };
-    // Left by the built-in mounts that will be replaced, or by requests that raced with a discard: UUIDs repeat.
+    // Before the first item, clear data left by the built-in mounts that will be replaced, or by requests that raced with a discard. Mount UUIDs can repeat.
     for folder in DATA_FOLDERS {
         if progress.items == 0 && !fence.clear_folder(folder, &[], deadline).await? {
             return Err(Failure::Overtaken);
         }
     }
+
     let stored_items = usize::try_from(progress.offset).unwrap_or(usize::MAX);
     let mut loader = ImportLoader {
         core,
@@ -86,6 +89,7 @@ pub(crate) async fn load(
         pending_bytes: 0,
         last_item_description: String::new(),
     };
+
     for item in items.into_iter().skip(stored_items) {
         loader.add(item).await?;
     }
@@ -133,6 +137,7 @@ impl ImportLoader<'_> {
                 headers.insert(name.to_ascii_lowercase(), hmac);
             }
         }
+
         if self.progress.devices.len() + self.progress.headers.len() > MAX_AUDIT_SETTINGS {
             return Err(Failure::BadRequest(format!(
                 "cannot import more than {MAX_AUDIT_SETTINGS} audit devices and audited headers"
@@ -147,7 +152,7 @@ impl ImportLoader<'_> {
         self.progress.items += 1;
     }
 
-    /// What an error calls `row`, and its change.
+    /// Returns a description of `row` for error messages, and its storage path and change.
     fn row_to_change(
         &self,
         row: ImportedRow,
@@ -203,7 +208,7 @@ impl ImportLoader<'_> {
             };
         }
         self.pending_bytes = 0;
-        // The layers follow from it.
+        // The encryption layers were chosen from this mount table.
         self.table.require_unchanged(&mut batch);
         match self.fence.commit_with_progress(batch, &self.progress).await {
             Err(Failure::EntryTooLarge(_)) => Err(Failure::EntryTooLarge(format!(
@@ -218,10 +223,8 @@ impl ImportLoader<'_> {
 fn estimated_size(path: &str, change: &ImportedChange) -> usize {
     let value_bytes = match change {
         None => 0,
-        Some((value_bytes, Layer::Barrier)) => value_bytes.len() + BARRIER_OVERHEAD_BYTES,
-        Some((value_bytes, _)) => {
-            value_bytes.len() + BARRIER_OVERHEAD_BYTES + SEAL_WRAP_OVERHEAD_BYTES
-        }
+        Some((value, Layer::Barrier)) => value.len() + BARRIER_OVERHEAD_BYTES,
+        Some((value, _)) => value.len() + BARRIER_OVERHEAD_BYTES + SEAL_WRAP_OVERHEAD_BYTES,
     };
     path.len() + path.split('/').count() * SEGMENT_OVERHEAD_BYTES + value_bytes
 }

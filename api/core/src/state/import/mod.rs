@@ -21,7 +21,7 @@ pub(crate) const SYSTEM_FOLDERS: [&str; 5] =
     ["policy", "policy-password", "quotas", "web", "token/role"];
 
 impl ImportState {
-    /// Adds to `batch` that this is the state from now on, unless `table` has changed.
+    /// Adds the write of this state to `batch`, on the precondition that `table` is unchanged.
     pub(crate) fn store(&self, table: &MountTable, batch: &mut Batch) -> Result<(), Failure> {
         put_setting(self, batch)?;
         Ok(table.rewrite(&[], &[], batch)?)

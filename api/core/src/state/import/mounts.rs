@@ -7,7 +7,7 @@ use crate::{
     storage::{Batch, Storage},
 };
 
-/// The local path of a type that every namespace has exactly once.
+/// The local path of a built-in mount type, which every namespace has exactly once.
 fn built_in_path(kind: &str) -> Option<&'static str> {
     Some(match kind {
         "system" => "sys/",
@@ -22,26 +22,33 @@ pub(super) fn is_built_in(mount: &Mount) -> bool {
     built_in_path(&mount.kind).is_some()
 }
 
-/// The command that adds `mount`.
+/// Builds the command that adds `mount`.
 pub(super) async fn add(
     storage: &Storage,
     table: &MountTable,
     mut mount: Mount,
 ) -> Result<Batch, Failure> {
     mount.inherit_mode(SealWrapConfig::load(storage).await?.default_mode);
-    let replaced = table.mounts.get(&mount.path).map(|old| &**old);
-    let replaced = replaced
-        .filter(|old| mount.namespace.is_root() && is_built_in(&mount) && old.kind == mount.kind);
-    let direct_wrap_error = storage.direct_unsupported_reason();
-    let error = direct_wrap_error
-        .filter(|_| mount.data_layer().is_direct())
-        .or_else(|| validate_mount(table, &mount, replaced).err());
+
+    // In the root namespace, an imported built-in mount replaces the cluster's own.
+    let replaced = if mount.namespace.is_root() && is_built_in(&mount) {
+        let existing = table.mounts.get(&mount.path).map(|old| &**old);
+        existing.filter(|old| old.kind == mount.kind)
+    } else {
+        None
+    };
+
+    let error = match storage.direct_unsupported_reason() {
+        Some(reason) if mount.data_layer().is_direct() => Some(reason),
+        Some(_) | None => validate_mount(table, &mount, replaced).err(),
+    };
     if let Some(reason) = error {
         return Err(Failure::BadRequest(format!(
             "cannot import the mount {:?}: {reason}",
             mount.path
         )));
     }
+
     let removed: Vec<_> = replaced
         .filter(|old| old.uuid != mount.uuid)
         .into_iter()
@@ -63,6 +70,7 @@ fn validate_mount(
             Err(reason.to_owned())
         }
     };
+
     let namespace = &mount.namespace;
     require(mount.is_supported(), "its type is not supported")?;
     require(
@@ -82,6 +90,7 @@ fn validate_mount(
         !mount.tainted && !mount.state.tainted,
         "it is being removed",
     )?;
+
     let others = [
         table.conflict(&mount.path),
         table.find_by_uuid(&mount.uuid),
@@ -94,6 +103,8 @@ fn validate_mount(
             other.path
         ));
     }
+
+    // A namespace's `sys/` mount creates the namespace. Any other mount needs it to exist.
     let enclosing_namespace = table.namespace_of(&mount.path);
     if mount.kind == "system" && !namespace.is_root() {
         let name = enclosing_namespace
@@ -114,5 +125,6 @@ fn validate_mount(
             "its namespace does not exist",
         )?;
     }
+
     table.check_mount_limit(namespace, 1)
 }

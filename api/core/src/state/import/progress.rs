@@ -11,27 +11,27 @@ use crate::{
     storage::{Batch, FolderCursor, Layer, Storage, StorageError},
 };
 
-/// Values that one command deletes.
+/// The maximum number of values that one command deletes.
 const DELETE_BATCH_SIZE: usize = 1000;
 
-/// Exists while the data is incomplete.
+/// The progress of an import. The record exists only while the data is incomplete.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ImportProgress {
     /// The import's ID; empty during a discard.
     pub(super) id: String,
-    /// Batches that are stored whole.
+    /// The number of batches that are completely stored.
     pub(crate) batches: u64,
-    /// Items of the next batch that are stored.
+    /// The number of items of the next batch that are stored.
     pub(super) offset: u64,
-    /// All items that are stored.
+    /// The total number of stored items.
     pub(crate) items: u64,
-    /// What `finish` enables, by path.
+    /// The audit devices that `finish` enables, by path.
     pub(super) devices: BTreeMap<String, PendingDevice>,
     /// Whether each audited header is hashed, by lowercase name.
     pub(super) headers: BTreeMap<String, bool>,
 }
 
-/// See [`AuditDevice`](super::item::AuditDevice).
+/// An imported [`AuditDevice`](super::item::AuditDevice) that is not enabled yet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct PendingDevice {
     pub(super) request: Secret,
@@ -42,17 +42,17 @@ impl StoredRecord for ImportProgress {
     const FOLDER: &str = "import-progress";
 }
 
-/// The right to write for an import or a discard. It ends when anybody else writes the progress record.
+/// A fencing token for the writes of an import or a discard. It becomes invalid when another request writes the progress record.
 pub(super) struct ImportFence<'a> {
     pub(super) storage: &'a Storage,
     pub(super) request_id: &'a RequestId,
     pub(super) deadline: Instant,
-    /// Log index of the progress record.
+    /// The log index of the progress record's last write.
     pub(super) progress_index: u64,
 }
 
 impl ImportProgress {
-    /// The record, and the log index of its write.
+    /// Returns the record and the log index of its last write.
     pub(crate) async fn read(storage: &Storage) -> Result<Option<(Self, u64)>, Failure> {
         let path = setting_path::<Self>();
         let Some(stored) = storage.get(&path, Layer::Barrier).await? else {
@@ -63,7 +63,7 @@ impl ImportProgress {
         Ok(Some((progress, stored.mod_index)))
     }
 
-    /// The record and its log index; fails unless the import `id` is being loaded.
+    /// Like [`ImportProgress::read`], but fails unless the import `id` is being loaded.
     pub(super) async fn read_for_import(
         storage: &Storage,
         id: &str,
@@ -72,7 +72,8 @@ impl ImportProgress {
         let record = record.filter(|(progress, _)| !id.is_empty() && progress.id == id);
         record.ok_or_else(|| {
             Failure::bad_request(
-                "no import with this ID is in progress: it was finished, discarded, or replaced by another one",
+                "no import with this ID is in progress: \
+                 it was finished, discarded, or replaced by another one",
             )
         })
     }
@@ -85,7 +86,7 @@ impl ImportProgress {
         put_setting(self, batch)
     }
 
-    /// Adds to `batch` that the record is deleted, unless it has changed.
+    /// Adds the deletion of the record to `batch`, on the precondition that it was last written at `mod_index`.
     pub(super) fn delete(mod_index: u64, batch: &mut Batch) {
         batch.check(setting_path::<Self>(), Precondition::ModIndex(mod_index));
         batch.delete(setting_path::<Self>());
@@ -108,15 +109,16 @@ impl ImportFence<'_> {
     ) -> Result<(), Failure> {
         self.add_precondition(&mut batch);
         progress.put(&mut batch)?;
-        // The record, not the request ID, makes it happen once.
-        let (storage, id) = (self.storage, self.request_id.derive_unique());
-        self.progress_index = storage
+        // The precondition on the record, not the request ID, prevents a second application.
+        let id = self.request_id.derive_unique();
+        self.progress_index = self
+            .storage
             .commit_maintenance(batch, &id, self.deadline)
             .await?;
         Ok(())
     }
 
-    /// Deletes the values under `folder`, except those with the stored keys `kept`. Returns `false` if `until` has passed first.
+    /// Deletes the values under `folder`, except those with the stored keys `kept_keys`. Returns `false` if `round_deadline` passes first.
     pub(super) async fn clear_folder(
         &self,
         folder: &str,
@@ -131,6 +133,7 @@ impl ImportFence<'_> {
             if keys.is_empty() {
                 return Ok(true);
             }
+
             let mut batch = Batch::default();
             for key in keys.iter().map(|key| key.to_vec()) {
                 if !kept_keys.contains(&key) {
@@ -149,8 +152,8 @@ impl ImportFence<'_> {
     /// Commits a `batch` that the server has sized itself.
     pub(super) async fn commit_maintenance(&self, mut batch: Batch) -> Result<(), Failure> {
         self.add_precondition(&mut batch);
-        let (storage, id) = (self.storage, self.request_id.derive_unique());
-        storage
+        let id = self.request_id.derive_unique();
+        self.storage
             .commit_maintenance(batch, &id, self.deadline)
             .await?;
         Ok(())

@@ -1,21 +1,21 @@
-//! The time and the deadlines of a revocation.
+//! The clock and the deadlines of a revocation.
 
 use std::time::{Duration, Instant};
 
-/// For one debt: longer than its engine may take, and the commit.
+/// The timeout for one pending revocation: longer than the engine's own timeout plus the commit.
 const REVOCATION_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// What time it is, for work that takes longer than a request.
+/// Tracks the wall clock time during work that can take longer than a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RevocationClock {
     started_ms: u64,
     started_at: Instant,
-    /// Until when the whole may take; `None`: each part has its own time.
+    /// The deadline for all steps together. With `None`, each step has its own timeout.
     overall_deadline: Option<Instant>,
 }
 
 impl RevocationClock {
-    /// It is `now_ms` now.
+    /// Starts a clock at the wall clock time `now_ms`.
     pub(crate) fn new(now_ms: u64, overall_deadline: Option<Instant>) -> Self {
         Self {
             started_ms: now_ms,
@@ -29,7 +29,7 @@ impl RevocationClock {
         self.started_ms + u64::try_from(elapsed_ms).unwrap_or_default()
     }
 
-    /// For one part.
+    /// The deadline for the next step.
     pub(crate) fn deadline(&self) -> Instant {
         self.overall_deadline
             .unwrap_or_else(|| Instant::now() + REVOCATION_TIMEOUT)

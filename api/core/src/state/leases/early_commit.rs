@@ -1,10 +1,8 @@
 //! Commits part of a request before it changes an external system, so that the change can be undone after a crash.
 //!
 //! Invariants
-//! - It is committed under an id of its own each time, so that a request which is decided again, here or on the next leader, leaves a note
-//!   for each thing that it may have made. What is not given out in the end is revoked.
-//! - A lease that is announced is found by its token, its mount and its time from then on. Ending one of them ends it, and the answer
-//!   that would have given it out is not committed.
+//! - Each early commit has a random request ID. A request that is retried, here or on the next leader, therefore leaves a provisional lease for every credential that it may have created. Credentials that are never issued are revoked.
+//! - A provisional lease is indexed by token, mount and expiry time like any other. Revoking the token, disabling the mount or reaching that time revokes the lease, and the response that would have issued it is then not committed.
 
 use std::{
     sync::{
@@ -29,26 +27,36 @@ use crate::{
     storage::{Batch, Storage},
 };
 
-/// Whose leases a request makes.
+/// The token, mount and path that the leases of a request belong to.
 pub(crate) struct LeaseOwner<'a> {
     pub(crate) caller: Option<&'a AuthenticatedCaller>,
     pub(crate) mounts: &'a MountTable,
     pub(crate) mount: &'a Mount,
-    /// Where the request went.
+    /// The request path, which becomes the prefix of the lease ID.
     pub(crate) path: &'a str,
     pub(crate) now_ms: u64,
 }
 
-/// See the module's description.
+/// Commits a request's writes ahead of its final batch, and tracks its provisional lease.
 pub(crate) struct EarlyCommit<'a> {
     pub(crate) storage: &'a Storage,
     deadline: Instant,
-    /// `None`: nothing can be given out.
+    /// `None` if the request cannot issue a lease.
     owner: Option<LeaseOwner<'a>>,
     changes_policies: bool,
     started_at: Instant,
     provisional_lease: Mutex<Option<StoredLease>>,
     has_committed: AtomicBool,
+}
+
+/// The properties of a new lease that the response reports.
+struct IssuedLease {
+    id: String,
+    /// In seconds.
+    ttl: u64,
+    renewable: bool,
+    /// Tells the client that the TTL was capped.
+    warning: Option<String>,
 }
 
 impl<'a> EarlyCommit<'a> {
@@ -68,13 +76,13 @@ impl<'a> EarlyCommit<'a> {
         }
     }
 
-    /// For an endpoint that may change what tokens may do: each commit then tells every node.
+    /// Makes each commit bump the policy version, for an endpoint that may change the capabilities of tokens.
     pub(crate) fn with_policy_changes(mut self, changes_policies: bool) -> Self {
         self.changes_policies = changes_policies;
         self
     }
 
-    /// Commits `batch`, and that something is about to be made that `lease` is of.
+    /// Commits `batch`. With `lease`, also commits a provisional lease for the credential that is about to be created.
     pub(crate) async fn commit(
         &self,
         mut batch: Batch,
@@ -90,6 +98,7 @@ impl<'a> EarlyCommit<'a> {
                     "a request cannot create more than one lease".to_owned(),
                 ));
             }
+
             let id = new_id(owner.path)?;
             let quotas = &owner.mounts.quotas.1;
             quotas
@@ -97,7 +106,7 @@ impl<'a> EarlyCommit<'a> {
                 .await?;
             let mut entry = owner.new_entry(self.storage, lease, &mut batch).await?;
             entry.announced = true;
-            // The request may have waited before it came here.
+            // Add the time that the request has already taken.
             let waited_ms =
                 u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or_default();
             entry.start_period(
@@ -108,19 +117,21 @@ impl<'a> EarlyCommit<'a> {
             put(&id, None, &entry, &mut batch)?;
             provisional_lease = Some((id, entry));
         }
+
         if !batch.has_changes() {
             return Ok(());
         }
         if self.changes_policies {
             crate::state::effective_policies::bump_version(&mut batch);
         }
-        // Who deletes the namespace clears away what is in it, and would miss this.
+        // Otherwise a concurrent deletion of the namespace would miss these writes.
         if let Some(owner) = &self.owner
             && let Some(system) = owner.mounts.system_mount(&owner.mount.namespace)
         {
             system.require_same_state(self.storage, &mut batch).await?;
         }
-        // Not marked as a change of the request: it can still be decided again.
+
+        // A random ID does not mark the request as having changed state, so it can still be retried.
         let index = self
             .storage
             .commit(batch, &RequestId::random(), self.deadline)
@@ -139,7 +150,7 @@ impl<'a> EarlyCommit<'a> {
         self.has_committed.load(Ordering::Relaxed)
     }
 
-    /// Deletes the announced lease without revoking it. If that fails, it stays announced.
+    /// Deletes the provisional lease without revoking it. If that fails, the lease remains.
     pub(crate) async fn delete_provisional_lease(&self) -> Result<(), Failure> {
         let Some(stored_lease) = self.provisional_lease().clone() else {
             return Ok(());
@@ -159,7 +170,7 @@ impl<'a> EarlyCommit<'a> {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds to a batch the lease that an answer gives out, and to the answer how it is.
+    /// Adds the lease that `response` issues to `batch`, and sets the response's lease fields.
     pub(crate) async fn issue_lease(
         &self,
         response: &mut Response,
@@ -174,19 +185,15 @@ impl<'a> EarlyCommit<'a> {
             self.provisional_lease().clone(),
             batch,
         ));
-        let (id, ttl, renewable, warning) = issuing.await?;
-        let id = owner.mount.namespace.lease_id(&id);
-        (
-            response.lease_id,
-            response.lease_duration,
-            response.renewable,
-        ) = (id, ttl, renewable);
-        response.warnings.extend(warning);
+        let issued = issuing.await?;
+        response.lease_id = owner.mount.namespace.lease_id(&issued.id);
+        response.lease_duration = issued.ttl;
+        response.renewable = issued.renewable;
+        response.warnings.extend(issued.warning);
         Ok(())
     }
 
-    /// Has what was announced revoked now, and not when its time is over: nothing was given out. Should the answer that does be committed
-    /// all the same, this is not applied. Returns whether the sweep may have a revocation to do.
+    /// Revokes the provisional lease now instead of at its expiry, because nothing was issued. If the batch that issues it was committed after all, this one fails its precondition. Returns whether the sweep may have a revocation to process.
     pub(crate) async fn revoke_provisional_lease(&self) -> bool {
         let stored_lease = self.provisional_lease().take();
         let (Some(stored_lease), Some(owner)) = (stored_lease, self.owner.as_ref()) else {
@@ -196,7 +203,7 @@ impl<'a> EarlyCommit<'a> {
         if revoke(&stored_lease, owner.now_ms, &mut batch).is_err() {
             return false;
         }
-        // Whatever goes wrong: its time will be over.
+        // Errors are ignored: the lease expires anyway.
         let id = RequestId::random();
         let _ = Box::pin(self.storage.commit(batch, &id, self.deadline)).await;
         true
@@ -204,14 +211,14 @@ impl<'a> EarlyCommit<'a> {
 }
 
 impl LeaseOwner<'_> {
-    /// A new lease without a time. `batch` is applied only if the token and the mount that it will end with are still there.
+    /// Creates a lease entry without an expiry time. Makes `batch` conditional on the token and the mount that the lease will be revoked with.
     async fn new_entry(
         &self,
         storage: &Storage,
         lease: &Lease,
         batch: &mut Batch,
     ) -> Result<LeaseEntry, ApiError> {
-        // Who disables the mount ends its leases, and would miss this one.
+        // Otherwise a concurrent disabling of the mount, which revokes its leases, would miss this one.
         self.mounts.require_unchanged(batch);
         let mut entry = LeaseEntry {
             version: ENTRY_VERSION,
@@ -227,12 +234,14 @@ impl LeaseOwner<'_> {
             announced: false,
             internal: parse_internal_data(&lease.internal)?,
         };
+
         let Some(AuthenticatedCaller { cached_token, .. }) = self.caller else {
             return Ok(entry);
         };
         if cached_token.entry.num_uses == 1 {
             return Err(ApiError::bad_request(
-                "this request was the token's last use, so the leased credentials were revoked with the token and are not returned",
+                "this request was the token's last use, so the leased credentials were revoked \
+                 with the token and are not returned",
             ));
         }
         match &cached_token.stored_key {
@@ -240,7 +249,7 @@ impl LeaseOwner<'_> {
                 batch.check_stored(key.to_vec(), Precondition::ModIndex(cached_token.mod_index));
                 entry.token = cached_token.id.to_string();
             }
-            // A batch token: nobody notices its end, but its parent's.
+            // A batch token is not stored, so the lease is tied to its parent instead.
             None => {
                 entry.renewable = false;
                 if !cached_token.entry.parent.is_empty() {
@@ -254,14 +263,14 @@ impl LeaseOwner<'_> {
         Ok(entry)
     }
 
-    /// A lease of what `announced` is about, or of what needed no such note: its id and how it is, and what was cut off of its time.
+    /// Adds the final lease to `batch`: either `provisional_lease` made permanent, or a new lease if none was needed.
     async fn issue_lease(
         &self,
         storage: &Storage,
         lease: &Lease,
         provisional_lease: Option<StoredLease>,
         batch: &mut Batch,
-    ) -> Result<(String, u64, bool, Option<String>), ApiError> {
+    ) -> Result<IssuedLease, ApiError> {
         let lifetime = TtlCalculation {
             ttl: lease.ttl,
             max_ttl: lease.max_ttl,
@@ -272,6 +281,7 @@ impl LeaseOwner<'_> {
         if let Some(token) = batch_token.filter(|token| token.is_batch && token.expires_ms != 0) {
             ttl = ttl.min(token.ttl_left(self.now_ms).max(1));
         }
+
         let (id, old_expires_ms, mut entry) = match provisional_lease {
             Some(stored_lease) => {
                 batch.check(
@@ -293,9 +303,15 @@ impl LeaseOwner<'_> {
                 (new_id(self.path)?, None, entry)
             }
         };
+
         entry.announced = false;
         entry.start_period(lease, ttl, self.now_ms)?;
         put(&id, old_expires_ms, &entry, batch)?;
-        Ok((id, ttl, entry.renewable, warning))
+        Ok(IssuedLease {
+            id,
+            ttl,
+            renewable: entry.renewable,
+            warning,
+        })
     }
 }

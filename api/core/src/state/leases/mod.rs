@@ -1,13 +1,11 @@
-//! Leases of secrets that engines have issued and must revoke. Those of tokens are kept with the tokens.
+//! Leases of secrets that engines have issued and must revoke. The leases of tokens are stored with the tokens.
 //!
-//! A lease is stored under its id, `<path that gave it out>/<name>`. When it ends, by its time, with its token or at a client's request,
-//! it leaves that place in one write and becomes a debt: something that has to be revoked, which the leader does (`revocation.rs`) and tries
-//! again until it succeeds.
+//! A lease is stored under its ID, `<issuing path>/<name>`. When it expires, or is revoked with its token or by a client, one write deletes it and creates a pending revocation (`debt` in storage paths). The leader executes that (`revocation.rs`), and retries until it succeeds.
 //!
 //! Invariants
-//! - There is a lease or a debt for everything that an engine has made elsewhere, from before it is made ([`early_commit`]) until it is gone.
-//! - What has ended is no lease any more for anybody, whether it has been revoked or not.
-//! - Leases are found by time in the buckets that tokens are found in, by token, and by path. Nothing else is read, however many there are.
+//! - Every credential that an engine creates in an external system has a lease or a pending revocation, from before its creation ([`early_commit`]) until it is revoked.
+//! - A lease that has expired or was revoked no longer exists for any client, even while its revocation is pending.
+//! - Leases are indexed by expiry time (in the same buckets as tokens), by token and by path, so no lookup reads unrelated leases, however many there are.
 
 mod clock;
 mod early_commit;
@@ -32,78 +30,79 @@ use crate::{
     storage::{Batch, FolderCursor, Layer, Storage, StorageError},
 };
 
-/// `<token's id>/<name>`: leases that end with the token.
+/// The index of the leases that are revoked with a token: `<token ID>/<name>`.
 const BY_TOKEN_FOLDER: &str = "sys/token/lease";
-/// `<mount's UUID>/<other system>/<name>`: what is to be revoked.
+/// The pending revocations: `<mount UUID>/<external system>/<name>`.
 pub(crate) const PENDING_REVOCATIONS_FOLDER: &str = "sys/debt";
-/// The same names: now. Others wait until their turn comes again.
+/// Marks the pending revocations that are due now, under the same paths. The others wait for their next retry.
 pub(super) const DUE_REVOCATIONS_FOLDER: &str = "sys/debt-due";
 pub(super) const ENTRY_VERSION: u32 = 1;
-/// Characters of a lease's name, as in Vault. That of a token's lease is longer.
+/// The length of a lease's name, as in Vault. The name of a token's lease is longer.
 const NAME_LEN: usize = 24;
 /// Length of the name of an imported lease that Vault issued before version 1.0: a UUID.
 const UUID_NAME_LEN: usize = 36;
-/// What stands in front of a name in a bucket of time: a lease ends then, or a debt is due again.
+/// The prefix of an entry in an expiry bucket for a lease that expires then.
 const LEASE_EXPIRY_TAG: char = 'l';
+/// The prefix of an entry in an expiry bucket for a pending revocation that is retried then.
 pub(super) const REVOCATION_RETRY_TAG: char = 'd';
-/// Delay before a lease or debt that cannot be decoded is read again, by then perhaps by a newer version.
+/// The delay before an undecodable lease or pending revocation is read again, by then perhaps by a newer version.
 pub(super) const UNREADABLE_RETRY_MS: u64 = 600_000;
-/// A debt that has waited so long is shown as irrevocable, though no attempt has failed yet.
+/// A revocation that has been pending this long is reported as irrevocable, even if no attempt has failed yet.
 const IRREVOCABLE_AFTER_MS: u64 = 60_000;
 
 /// A lease as it is stored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LeaseEntry {
     pub(super) version: u32,
-    /// UUID of the mount that gave it out, whatever its path is now.
+    /// The UUID of the mount that issued the lease, which survives a remount.
     pub(crate) mount: String,
     /// See [`Lease::system`].
     pub(super) system: String,
-    /// Id of the token that it ends with; empty: none.
+    /// The ID of the token that the lease is revoked with, or empty for none.
     pub(super) token: String,
-    /// Milliseconds since the Unix epoch.
+    /// When the lease was issued. All times are in milliseconds since the Unix epoch.
     pub(crate) issued_ms: u64,
     pub(crate) expires_ms: u64,
-    /// 0: never.
+    /// When the lease was last renewed, or 0 if never.
     pub(crate) renewed_ms: u64,
-    /// Seconds; see [`Lease`].
+    /// In seconds, like `max_ttl`; see [`Lease`].
     pub(super) ttl: u64,
     pub(super) max_ttl: u64,
     pub(crate) renewable: bool,
-    /// Only announced: what it is about may not be there yet, and nobody has it.
+    /// Whether the lease is provisional: its credential may not exist yet, and no client has received it.
     pub(crate) announced: bool,
-    /// What the engine keeps.
+    /// The engine's internal data for renewal and revocation.
     pub(crate) internal: serde_json::Map<String, serde_json::Value>,
 }
 
-/// A lease and where it was found.
+/// A lease as it was read from storage.
 #[derive(Clone)]
 pub(crate) struct StoredLease {
-    /// The lease's id.
+    /// The lease ID.
     pub(crate) id: String,
     pub(crate) entry: LeaseEntry,
-    /// Log index of its last write.
+    /// The log index of the lease's last write.
     pub(crate) mod_index: u64,
 }
 
-/// What has to be revoked.
+/// A credential whose lease has ended, and that its engine has not revoked yet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct PendingRevocation {
-    /// The lease's id.
+    /// The lease ID.
     pub(crate) id: String,
     pub(crate) mount: String,
     pub(super) system: String,
-    /// When the lease ended; milliseconds since the Unix epoch.
+    /// When the lease expired or was revoked, in milliseconds since the Unix epoch.
     pub(crate) since_ms: u64,
-    /// How often it was tried in vain.
+    /// The number of failed attempts.
     pub(crate) attempts: u32,
-    /// Why not, the last time.
+    /// The error of the last failed attempt.
     pub(crate) error: String,
     pub(super) internal: serde_json::Map<String, serde_json::Value>,
 }
 
 impl PendingRevocation {
-    /// Whether operators are to be told of it.
+    /// Whether it is reported to operators as irrevocable.
     pub(crate) fn is_irrevocable(&self, now_ms: u64) -> bool {
         self.attempts > 0 || self.since_ms + IRREVOCABLE_AFTER_MS < now_ms
     }
@@ -113,17 +112,17 @@ impl PendingRevocation {
     }
 }
 
-/// A lease's own part of its id.
+/// The last segment of a lease ID.
 pub(super) fn lease_name(id: &str) -> &str {
     id.rsplit_once('/').map_or(id, |(_, name)| name)
 }
 
-/// Whether it is the id of a lease that an engine gave out, and not of a token's.
+/// Whether `id` belongs to the lease of a secret rather than of a token.
 pub(crate) fn is_secret_lease_id(id: &str) -> bool {
     matches!(lease_name(id).len(), NAME_LEN | UUID_NAME_LEN)
 }
 
-/// A new id for what the request to `path` gives out.
+/// Generates the ID of a lease that a request to `path` issues.
 fn new_id(path: &str) -> Result<String, Failure> {
     let name = random::base62(NAME_LEN)?;
     Ok(format!("{}/{}", path.trim_end_matches('/'), &*name))
@@ -145,7 +144,7 @@ impl LeaseEntry {
         self.expires_ms <= now_ms
     }
 
-    /// What it was given out with.
+    /// The lease in the form that engines use.
     pub(crate) fn to_lease(&self) -> Result<Lease, Failure> {
         Ok(Lease {
             ttl: self.ttl,
@@ -156,7 +155,7 @@ impl LeaseEntry {
         })
     }
 
-    /// As `lease` says, for `ttl` seconds from now on.
+    /// Takes the TTL settings and internal data from `lease`, and sets the expiry to `ttl` seconds after `now_ms`.
     pub(crate) fn start_period(
         &mut self,
         lease: &Lease,
@@ -164,7 +163,8 @@ impl LeaseEntry {
         now_ms: u64,
     ) -> Result<(), Failure> {
         self.internal = parse_internal_data(&lease.internal)?;
-        (self.ttl, self.max_ttl) = (lease.ttl, lease.max_ttl);
+        self.ttl = lease.ttl;
+        self.max_ttl = lease.max_ttl;
         self.expires_ms = now_ms.saturating_add(ttl.saturating_mul(1000));
         Ok(())
     }
@@ -178,7 +178,7 @@ fn parse_internal_data(
     })
 }
 
-/// The lease with this id. It may be over, or only announced.
+/// Reads the lease with this ID. It may be expired or provisional.
 pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<StoredLease>, StorageError> {
     if !is_secret_lease_id(id) {
         return Ok(None);
@@ -204,7 +204,7 @@ pub(super) fn to_json(value: &impl Serialize) -> Result<Vec<u8>, ApiError> {
         .map_err(|_| ApiError::Internal("failed to encode a lease as JSON".to_owned()))
 }
 
-/// Writes a lease that ended at `was_ms`, if it is not new, and what it is found by.
+/// Adds the writes of a lease and its index entries to `batch`. `old_expires_ms` is the previous expiry time of an existing lease.
 pub(crate) fn put(
     id: &str,
     old_expires_ms: Option<u64>,
@@ -225,7 +225,7 @@ pub(crate) fn put(
     Ok(())
 }
 
-/// Deletes a lease and its index entries. Applied only if nobody else has changed it.
+/// Deletes a lease and its index entries, on the precondition that the lease is unchanged.
 fn delete(stored_lease: &StoredLease, batch: &mut Batch) {
     let StoredLease {
         id,
@@ -241,7 +241,7 @@ fn delete(stored_lease: &StoredLease, batch: &mut Batch) {
     }
 }
 
-/// Ends a lease: what is left of it is the debt that is returned. Applied only if nobody else has changed it.
+/// Replaces a lease with a pending revocation, which it returns, on the precondition that the lease is unchanged.
 pub(crate) fn revoke(
     stored_lease: &StoredLease,
     now_ms: u64,
@@ -251,7 +251,7 @@ pub(crate) fn revoke(
     queue_revocation(&stored_lease.id, &stored_lease.entry, now_ms, batch)
 }
 
-/// Writes the debt of a lease that has ended.
+/// Adds the pending revocation of a lease to `batch`, and marks it as due.
 pub(super) fn queue_revocation(
     id: &str,
     entry: &LeaseEntry,
@@ -286,7 +286,7 @@ async fn read_text(storage: &Storage, path: &str) -> Result<Option<String>, Stor
     Ok(stored.map(|stored| String::from_utf8_lossy(&stored.value).into_owned()))
 }
 
-/// Does what `name` in a bucket of time is about, if it is about leases: the bucket is over. Adds the id of a lease that it ends to `expired`.
+/// Processes the entry `name` of an elapsed expiry bucket: expires a lease, or marks a pending revocation as due. Adds the ID of an expired lease to `expired`. Returns `false` if the entry is of neither kind.
 pub(crate) async fn process_expiry_entry(
     storage: &Storage,
     folder: &str,
@@ -299,10 +299,12 @@ pub(crate) async fn process_expiry_entry(
     if !has_tag(LEASE_EXPIRY_TAG) && !has_tag(REVOCATION_RETRY_TAG) {
         return Ok(false);
     }
+
     let target = read_text(storage, &format!("{folder}/{name}")).await?;
     let Some(target) = target else {
         return Ok(true);
     };
+
     if has_tag(REVOCATION_RETRY_TAG) {
         let key = storage.stored_key(&format!("{PENDING_REVOCATIONS_FOLDER}/{target}"))?;
         if storage.mod_index(&key).await?.is_some() {
@@ -314,6 +316,7 @@ pub(crate) async fn process_expiry_entry(
         }
         return Ok(true);
     }
+
     match read(storage, &target).await {
         Ok(Some(stored_lease)) if stored_lease.entry.is_expired(now_ms) => {
             revoke(&stored_lease, now_ms, batch)?;
@@ -331,7 +334,7 @@ pub(crate) async fn process_expiry_entry(
     Ok(true)
 }
 
-/// Ends leases of a token that has ended, from `cursor` on and as far as there is `room`.
+/// Revokes up to `budget` leases of a revoked token, starting at `cursor`, and deducts them from `budget`.
 pub(crate) async fn revoke_by_token(
     storage: &Storage,
     token_id: &str,
@@ -358,7 +361,7 @@ pub(crate) async fn revoke_by_token(
     Ok(())
 }
 
-/// Ends the leases with these names in a folder, and whatever else stands there under such a name.
+/// Revokes the lease with this ID. If there is no such lease, deletes whatever else is stored under the ID.
 async fn revoke_by_id(
     storage: &Storage,
     id: &str,

@@ -1,4 +1,4 @@
-//! Finds pending revocations. They are stored in queues, `<mount's UUID>/<other system>`.
+//! Finds pending revocations. They are stored in queues, one per `<mount UUID>/<external system>`.
 
 use super::{DUE_REVOCATIONS_FOLDER, PENDING_REVOCATIONS_FOLDER, PendingRevocation, lease_name};
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     storage::{FolderCursor, Layer, Storage, StorageError},
 };
 
-/// Pending revocations that are read in one step.
+/// The number of pending revocations that are read in one step.
 pub(crate) const PAGE_SIZE: usize = 100;
 
 /// The pending revocation at `<queue>/<name>`, and the log index of its last write.
@@ -28,7 +28,7 @@ pub(crate) async fn read(
     Ok(Some((revocation, stored.mod_index)))
 }
 
-/// The queues in `folder` of those mounts whose UUID `is_wanted`.
+/// The queues in `folder` of the mounts whose UUID passes `filter`.
 async fn list_queues(
     storage: &Storage,
     folder: &str,
@@ -47,12 +47,12 @@ async fn list_queues(
     Ok(queues)
 }
 
-/// Queues in which something is due.
+/// The queues that have a due revocation.
 pub(crate) async fn due_queues(storage: &Storage) -> Result<Vec<String>, StorageError> {
     list_queues(storage, DUE_REVOCATIONS_FOLDER, |_| true).await
 }
 
-/// Whether the mount with this UUID has something to revoke.
+/// Whether the mount with this UUID has pending revocations.
 pub(crate) async fn has_pending_revocations(
     storage: &Storage,
     mount: &str,
@@ -65,13 +65,13 @@ pub(crate) async fn has_pending_revocations(
 
 /// One pass over the pending revocations of some mounts.
 pub(crate) struct PendingRevocationScan {
-    /// The last one is being read.
+    /// The remaining queues. `cursor` points into the last one.
     queues: Vec<String>,
     cursor: FolderCursor,
 }
 
 impl PendingRevocationScan {
-    /// Of the mounts whose UUID `is_wanted`.
+    /// Starts a scan of the mounts whose UUID passes `filter`.
     pub(crate) async fn for_mounts(
         storage: &Storage,
         filter: impl Fn(&str) -> bool + Send + Sync,
@@ -82,7 +82,7 @@ impl PendingRevocationScan {
         })
     }
 
-    /// The next ones; `None` at the end.
+    /// Returns the next page, or `None` at the end.
     pub(crate) async fn next_page(
         &mut self,
         storage: &Storage,
@@ -90,8 +90,8 @@ impl PendingRevocationScan {
         let Some(queue) = self.queues.last() else {
             return Ok(None);
         };
-        let (folder, mut revocations) =
-            (format!("{PENDING_REVOCATIONS_FOLDER}/{queue}"), Vec::new());
+        let folder = format!("{PENDING_REVOCATIONS_FOLDER}/{queue}");
+        let mut revocations = Vec::new();
         let names = self.cursor.next_names(storage, &folder, PAGE_SIZE).await?;
         for name in &names {
             let revocation = read(storage, &format!("{queue}/{name}")).await?;
@@ -104,7 +104,7 @@ impl PendingRevocationScan {
         Ok(Some(revocations))
     }
 
-    /// Up to `most` of those that are wanted.
+    /// Returns up to `limit` pending revocations that pass `filter`.
     pub(crate) async fn collect(
         mut self,
         storage: &Storage,
@@ -121,7 +121,7 @@ impl PendingRevocationScan {
         Ok(revocations)
     }
 
-    /// That of the lease with this ID. Reads no other.
+    /// Finds the pending revocation of the lease with this ID, without reading any others.
     pub(crate) async fn find(
         &self,
         storage: &Storage,
@@ -139,7 +139,7 @@ impl PendingRevocationScan {
     }
 }
 
-/// Pending revocations of `mount`, or of all, that are wanted; at most `most`.
+/// Returns up to `limit` pending revocations that pass `filter`, of `mount` or of all mounts.
 pub(crate) async fn list_pending_revocations(
     storage: &Storage,
     mount: Option<&str>,

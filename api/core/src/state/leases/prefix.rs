@@ -1,9 +1,8 @@
-//! Ends all leases under a path, those of tokens included.
+//! Revokes all leases under a path prefix, including those of tokens.
 //!
 //! Invariants
-//! - On success, every lease that existed at the call has ended.
-//! - Leases that are issued meanwhile are ended by further passes. Clients that keep logging in do not prevent success, but a token that
-//!   keeps creating orphans does: they would outlive it.
+//! - On success, every lease that existed at the time of the call is revoked.
+//! - Further passes revoke the leases that are issued meanwhile. Clients that keep logging in do not prevent success, but a token that keeps creating orphans does, because they would outlive it.
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -19,28 +18,28 @@ use crate::{
     storage::{Batch, FolderCursor, Storage, StorageError},
 };
 
-/// Leases that one command ends.
+/// The maximum number of leases that one command revokes.
 const LEASES_PER_COMMAND: usize = 100;
-/// Leases that are read concurrently.
+/// The number of leases that are read concurrently.
 const CONCURRENT_READS: usize = 10;
-/// Attempts at one command, if its leases change meanwhile.
+/// How often a command is attempted if its leases change concurrently.
 const MAX_ATTEMPTS: usize = 16;
-/// Passes after which new leases are left alone.
+/// The number of passes after which new leases are ignored, unless orphan tokens may be among them.
 const MAX_PASSES_WITHOUT_ORPHANS: usize = 4;
-/// Passes after which the revocation fails if orphan tokens are still being created.
+/// The number of passes after which the revocation fails if orphan tokens are still being created.
 const MAX_PASSES: usize = 64;
 
-/// The end of some leases.
+/// The batch that revokes some leases, and what kinds of tokens they belong to.
 #[derive(Default)]
 struct PrefixRevocationBatch {
     batch: Batch,
-    /// One is of a token that may have children.
+    /// Whether a lease belongs to a token that may have children.
     has_children: bool,
-    /// One is of an orphan that another token has created, or of a token that is gone and may have been one.
+    /// Whether a lease belongs to an orphan that another token created, or to a deleted token that may have been one.
     has_orphan: bool,
 }
 
-/// Ends everything that was issued under a full path, in steps.
+/// Revokes all leases that were issued under a full path, in several commands.
 pub(crate) async fn revoke_prefix(
     storage: &Storage,
     prefix: &str,
@@ -50,8 +49,11 @@ pub(crate) async fn revoke_prefix(
     let folder = format!("{LEASES_FOLDER}/{}", prefix.trim_matches('/'));
     let covers_token_store =
         folder.ends_with("/auth") || format!("{folder}/").contains("/auth/token/");
+
     for pass in 1..=MAX_PASSES {
-        let (mut cursor, mut lease_count, mut has_orphan) = (FolderCursor::default(), 0, false);
+        let mut cursor = FolderCursor::default();
+        let mut lease_count = 0;
+        let mut has_orphan = false;
         loop {
             let keys = cursor
                 .next_keys(storage, &folder, LEASES_PER_COMMAND)
@@ -64,7 +66,8 @@ pub(crate) async fn revoke_prefix(
                 break;
             }
         }
-        // Only a single page is a snapshot: between two, an orphan can create another behind the cursor and revoke itself.
+
+        // Only a single page is a consistent view: between two pages, an orphan can create another behind the cursor and revoke itself.
         let may_have_orphan =
             covers_token_store && (has_orphan || lease_count >= LEASES_PER_COMMAND);
         if lease_count == 0 || (pass >= MAX_PASSES_WITHOUT_ORPHANS && !may_have_orphan) {
@@ -72,12 +75,13 @@ pub(crate) async fn revoke_prefix(
         }
     }
     Err(Failure::Refused(
-        "tokens are still being created under the prefix; stop the client or remove its permission, then revoke again"
+        "tokens are still being created under the prefix; \
+         stop the client or remove its permission, then revoke again"
             .to_owned(),
     ))
 }
 
-/// Ends the leases under these stored keys in one command. Returns [`PrefixRevocationBatch::has_orphan`].
+/// Revokes the leases under these stored keys in one command. Returns [`PrefixRevocationBatch::has_orphan`].
 async fn revoke_page(
     storage: &Storage,
     keys: &[Bytes],
@@ -85,7 +89,8 @@ async fn revoke_page(
     clock: RevocationClock,
 ) -> Result<bool, Failure> {
     for _ in 0..MAX_ATTEMPTS {
-        let (mut combined, now_ms) = (PrefixRevocationBatch::default(), clock.now_ms());
+        let mut combined = PrefixRevocationBatch::default();
+        let now_ms = clock.now_ms();
         for keys in keys.chunks(CONCURRENT_READS) {
             let revocations = try_join_all(
                 keys.iter()
@@ -100,7 +105,8 @@ async fn revoke_page(
         if combined.has_children {
             effective_policies::bump_version(&mut combined.batch);
         }
-        // Ending a lease twice does no harm, so the ID need not be the request's.
+
+        // Revoking a lease twice is harmless, so a retry need not derive the same ID.
         let id = request_id.derive_unique();
         let committed = storage.commit_maintenance(combined.batch, &id, clock.deadline());
         match committed.await {
@@ -122,11 +128,15 @@ async fn prepare_revocation(
         .as_deref()
         .and_then(|path| path.strip_prefix(LEASES_FOLDER));
     let id = id.ok_or(StorageError::Malformed("lease"))?;
-    let (id, mut revocation) = (id.trim_start_matches('/'), PrefixRevocationBatch::default());
+    let id = id.trim_start_matches('/');
+
+    let mut revocation = PrefixRevocationBatch::default();
     if is_secret_lease_id(id) {
         revoke_by_id(storage, id, now_ms, &mut revocation.batch).await?;
         return Ok(revocation);
     }
+
+    // Any other lease belongs to a token.
     let token_id = lease_name(id).strip_prefix('h').unwrap_or(lease_name(id));
     let entry = token::read(storage, token_id).await?;
     let entry = entry.map(|stored_token| stored_token.entry);

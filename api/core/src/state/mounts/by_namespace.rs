@@ -1,21 +1,21 @@
-//! The mount table by namespace: which namespaces there are, and which mounts each has.
+//! Queries of the mount table by namespace: which namespaces exist, and which mounts each has.
 
 use std::{iter, sync::Arc};
 
 use super::{Mount, MountTable};
 use crate::state::namespaces::{Namespace, ROOT};
 
-/// Mounts in a top-level namespace and below it. Each namespace has four built in, so this bounds their number too.
+/// The maximum number of mounts in a top-level namespace and its descendants. Each namespace has four built-in mounts, so this also bounds the number of namespaces.
 const MAX_MOUNTS: usize = 4096;
 
 impl MountTable {
-    /// The `sys/` mounts of the namespaces that a full path lies in, the outermost first; the root is not among them.
+    /// The `sys/` mounts of the namespaces that contain a full path, outermost first, excluding the root namespace.
     fn enclosing_system_mounts<'t>(&'t self, path: &str) -> impl Iterator<Item = &'t Arc<Mount>> {
         let folders = path.match_indices('/');
         folders.map_while(move |(index, _)| self.namespaces.get(path.get(..=index)?))
     }
 
-    /// The namespace that a full path lies in.
+    /// The innermost namespace that contains a full path.
     pub(crate) fn namespace_of(&self, path: &str) -> &Namespace {
         let innermost = self.enclosing_system_mounts(path).last();
         innermost.map_or(&ROOT, |system| &system.namespace)
@@ -26,12 +26,12 @@ impl MountTable {
         if namespace.is_root() {
             return Vec::new();
         }
-        let ancestors = self
+        let enclosing = self
             .enclosing_system_mounts(namespace.path())
             .map(|system| &system.namespace);
         let ancestors = [&ROOT]
             .into_iter()
-            .chain(ancestors)
+            .chain(enclosing)
             .filter(|ancestor| *ancestor != namespace);
         let mut stores: Vec<_> = ancestors
             .filter_map(|ancestor| self.in_namespace(ancestor).get("identity/"))
@@ -40,7 +40,7 @@ impl MountTable {
         stores
     }
 
-    /// Whether it is there, and is not being deleted.
+    /// Whether `namespace` exists and is not being deleted.
     pub(crate) fn is_alive(&self, namespace: &Namespace) -> bool {
         namespace.is_root()
             || self
@@ -48,7 +48,7 @@ impl MountTable {
                 .is_some_and(|system| !system.state.tainted)
     }
 
-    /// Whether it is locked, or one above it is.
+    /// Whether `namespace` or one of its ancestors is locked.
     pub(crate) fn is_locked(&self, namespace: &Namespace) -> bool {
         self.enclosing_system_mounts(namespace.path())
             .any(|system| system.state.lock.is_some())
@@ -63,17 +63,17 @@ impl MountTable {
             let (path, system) = self.namespaces.range(start..).next()?;
             path.starts_with(parent.path()).then_some(system)
         };
-        // `0` follows `/`, so this skips a child's descendants.
+        // `0` sorts right after `/`, so this skips a child's descendants.
         let next = move |child: &&'t Arc<Mount>| {
             first_from([child.namespace.path().trim_end_matches('/'), "0"].concat())
         };
         iter::successors(first_from([parent.path(), "\0"].concat()), next)
     }
 
-    /// Whether `more` mounts can be made in or below `namespace`.
+    /// Checks that `additional` mounts can be created in or below `namespace`.
     ///
     /// # Errors
-    /// A sentence for the client.
+    /// A message for the client.
     pub(crate) fn check_mount_limit(
         &self,
         namespace: &Namespace,
@@ -107,18 +107,18 @@ pub(crate) struct NamespaceMounts<'t> {
 }
 
 impl<'t> NamespaceMounts<'t> {
-    /// The one at a local path, which ends with a slash.
+    /// The mount at a local path, which must end with a slash.
     pub(crate) fn get(self, local_path: &str) -> Option<&'t Arc<Mount>> {
         let candidate = self.table.mounts.get(&self.namespace.full_path(local_path));
         candidate.filter(|mount| mount.namespace == *self.namespace)
     }
 
-    /// In the order of their paths.
+    /// The namespace's mounts, ordered by path.
     pub(crate) fn iter(self) -> impl Iterator<Item = &'t Arc<Mount>> {
         self.table.mounts_in_namespace(self.namespace)
     }
 
-    /// The one with this UUID, also while it is being removed.
+    /// The namespace's mount with this UUID, even if it is being removed.
     pub(crate) fn find_by_uuid(self, uuid: &str) -> Option<&'t Arc<Mount>> {
         let candidate = self.table.find_by_uuid(uuid);
         candidate.filter(|mount| mount.namespace == *self.namespace)
@@ -130,10 +130,10 @@ impl<'t> NamespaceMounts<'t> {
         candidate.filter(|mount| mount.namespace == *self.namespace)
     }
 
-    /// The full path of a local one.
+    /// Converts a local path to a full path.
     ///
     /// # Errors
-    /// A sentence for the client, if it leads into another namespace.
+    /// A message for the client if the path leads into another namespace.
     pub(crate) fn checked_full_path(self, local_path: &str) -> Result<String, String> {
         let full_path = self.namespace.full_path(local_path);
         let owner = self.table.namespace_of(&[&full_path, "/"].concat());

@@ -1,8 +1,8 @@
-//! The record of recent changes of the mount table, with which a node reloads only the mounts that have changed.
+//! The log of recent changes to the mount table, which lets a node reload only the mounts that have changed.
 //!
 //! Invariants
-//! - [`VERSION_PATH`] holds the last change. One that has a number is also written to that number's slot, in the same command.
-//! - A change is conditional on the one before it, so consecutive numbers leave no gap. One without a number starts the count again.
+//! - [`VERSION_PATH`] holds the last change. A numbered change is also written to that number's slot, in the same command.
+//! - Each change is conditional on the previous one, so consecutive numbers leave no gap. An unnumbered change restarts the count.
 
 use std::collections::BTreeSet;
 
@@ -16,24 +16,24 @@ const SLOTS_FOLDER: &str = "core/mounts-changes";
 /// A node that has missed more changes than this reloads the whole table.
 const SLOT_COUNT: u64 = 1024;
 
-/// What a change was about.
+/// Records which mounts one change affected.
 #[derive(Serialize, Deserialize)]
 pub(super) struct MountChangeRecord {
-    /// Log index of the change before it.
+    /// The log index of the previous change.
     pub(super) after: u64,
-    /// The mounts'; none: settings have changed.
+    /// The UUIDs of the affected mounts. Empty if only settings changed.
     pub(super) uuids: Vec<String>,
     /// Counts from 1. `None` below feature level 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) number: Option<u64>,
 }
 
-/// What has happened since a version of the table.
+/// The changes since a given version of the table.
 #[derive(Default)]
 pub(super) struct MissedMountChanges {
-    /// The mounts that were written or removed; `None`: the record does not go back that far.
+    /// The mounts that were written or removed, or `None` if the log does not go back far enough.
     pub(super) uuids: Option<BTreeSet<String>>,
-    /// Number of the last change, if it has one.
+    /// The number of the last change, if it has one.
     pub(super) last_number: Option<u64>,
 }
 
@@ -41,7 +41,7 @@ fn slot_path(number: u64) -> String {
     format!("{SLOTS_FOLDER}/{}", number % SLOT_COUNT)
 }
 
-/// Adds the record of `change` to the batch that makes it.
+/// Adds the record of `change` to the batch that applies it.
 pub(super) fn record_change(
     change: &MountChangeRecord,
     batch: &mut Batch,
@@ -59,7 +59,7 @@ async fn read(storage: &Storage, path: &str) -> Result<Option<MountChangeRecord>
     Ok(stored.and_then(|stored| record::decode(&stored.value).ok()))
 }
 
-/// The changes after the version `known`, which is 0 if no table is known.
+/// The changes after `known_version`, which is 0 if no table is cached.
 pub(super) async fn changes_since(
     storage: &Storage,
     known_version: u64,
@@ -67,7 +67,10 @@ pub(super) async fn changes_since(
     let Some(mut change) = read(storage, VERSION_PATH).await? else {
         return Ok(MissedMountChanges::default());
     };
-    let (last_number, mut uuids) = (change.number, BTreeSet::new());
+    let last_number = change.number;
+
+    // Walk back through the slots to the change that follows `known_version`.
+    let mut uuids = BTreeSet::new();
     while known_version != 0 && change.after >= known_version {
         uuids.extend(change.uuids);
         if change.after == known_version {
@@ -85,6 +88,7 @@ pub(super) async fn changes_since(
             Some(_) | None => break,
         }
     }
+
     Ok(MissedMountChanges {
         uuids: None,
         last_number,

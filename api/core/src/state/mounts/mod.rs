@@ -1,14 +1,10 @@
-//! The mount table: which engine answers under which path.
+//! The mount table: which engine serves which path.
 //!
-//! Secrets engines and auth methods of all [namespaces] are in one table, the latter under `auth/`.
-//! Stored as one entry per mount (`core/mounts/<uuid>`) and
-//! one entry that every change rewrites (`core/mounts-version`). The table in memory is valid as long as the latter's log index is the one
-//! it was read at, which every request checks: nothing has to be invalidated when another node changes a mount. A record of recent changes
-//! (`changes.rs`) says which mounts to reload.
+//! One table holds the secrets engines and auth methods of all [namespaces], the latter under `auth/`. It is stored as one entry per mount (`core/mounts/<uuid>`) and one entry that every change rewrites (`core/mounts-version`). The cached table is valid while that entry's log index is unchanged. Every request checks this, so nothing has to be invalidated when another node changes a mount. A log of recent changes (`changes.rs`) says which mounts to reload.
 //!
 //! Invariants
 //! - No mount's path is a prefix of another's.
-//! - Changes are guarded by the version they were decided on, so of two concurrent ones the second is decided again.
+//! - A change is conditional on the table version that it was based on, so the second of two concurrent changes is retried.
 
 mod by_namespace;
 mod changes;
@@ -39,30 +35,30 @@ use super::{
 pub use crate::compat::mounts::*;
 use crate::storage::{Batch, Layer, Storage, StorageEntry, StorageError};
 
-/// What clients see as the version of every engine.
+/// The version that every engine reports to clients.
 pub(crate) const ENGINE_VERSION: &str =
     concat!("v", env!("CARGO_PKG_VERSION"), "+builtin.strongroom");
-/// Where auth methods are.
+/// The path prefix of auth methods.
 pub(crate) const AUTH_PREFIX: &str = "auth/";
 const FOLDER: &str = "core/mounts";
 const VERSION_PATH: &str = "core/mounts-version";
 const ENTRY_VERSION: u32 = 1;
 /// The version of a [`placeholder`]; never stored.
 const UNREADABLE_VERSION: u32 = 0;
-/// What clients can say of a mount, bytes of JSON: every node keeps it in memory.
+/// The limit on a mount's client-supplied settings, as JSON. Every node keeps them in memory.
 const MAX_SETTINGS_BYTES: usize = 16 << 10;
 
-/// How long things are valid where their mount does not say, seconds. Each node has its operator's.
+/// The system-wide lease TTLs, in seconds, for mounts that do not set their own. Each node takes them from its configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseLimits {
-    /// Unless it is asked for otherwise.
+    /// The default TTL (`default_lease_ttl`).
     pub default: u64,
-    /// At most.
+    /// The maximum TTL (`max_lease_ttl`).
     pub longest: u64,
 }
 
 impl LeaseLimits {
-    /// Vault's: 768 hours.
+    /// Vault's defaults: 768 hours.
     pub const DEFAULT: Self = Self {
         default: 2_764_800,
         longest: 2_764_800,
@@ -159,54 +155,54 @@ pub struct UserLockout {
     pub lockout_disable: bool,
 }
 
-/// One mount.
+/// An entry of the mount table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
     #[serde(default)]
     version: u32,
-    /// From the root namespace on, with a trailing slash.
+    /// The full path, with a trailing slash.
     pub path: String,
-    /// Whose it is.
+    /// The namespace that the mount belongs to.
     #[serde(default, skip_serializing_if = "Namespace::is_root")]
     pub namespace: Namespace,
-    /// Of a namespace's `sys/` mount: how that namespace is.
+    /// For a namespace's `sys/` mount, the state of that namespace.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) state: NamespaceState,
-    /// Log index of its last write.
+    /// The log index of the entry's last write.
     #[serde(skip)]
     written_at: u64,
-    /// Names its storage: `logical/<uuid>`.
+    /// Identifies the mount's storage folder, `logical/<uuid>`.
     pub uuid: String,
-    /// `<type>_<8 hex>`.
+    /// The mount accessor, `<type>_<8 hex digits>`.
     pub accessor: String,
-    /// Engine.
+    /// The type of the secrets engine or auth method.
     #[serde(rename = "type")]
     pub kind: String,
-    /// For people.
+    /// The human-readable description.
     pub description: String,
-    /// Kept for clients that set it. DR replication copies local mounts too, as in Vault.
+    /// Stored for clients that set it. DR replication copies local mounts too, as in Vault.
     pub local: bool,
-    /// Whether the HSM wraps what the engine declares.
+    /// Whether the values that the engine declares are seal-wrapped.
     pub seal_wrap: bool,
-    /// `None`: it follows the cluster's default.
+    /// The mount's own seal wrap mode, or `None` if it follows the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) seal_wrap_mode: Option<seal_wrap::SealWrapMode>,
-    /// The cluster's default as of the last time that it followed it.
+    /// The cluster's default mode at the time that the mount last inherited it.
     #[serde(default, skip_serializing_if = "seal_wrap::SealWrapMode::is_envelope")]
     inherited_seal_wrap_mode: seal_wrap::SealWrapMode,
-    /// `None`: its values have always had the same layer.
+    /// `None` if the mount's values have always had the same encryption layer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) seal_wrap_changed: Option<seal_wrap::SealWrapChange>,
-    /// Kept for clients that set it.
+    /// Stored for clients that set it.
     pub external_entropy_access: bool,
-    /// Engine options, `version` for one.
+    /// The engine's options, such as `version`.
     pub options: Option<BTreeMap<String, String>>,
     /// Tunable settings.
     pub config: MountConfig,
-    /// Being removed: no longer routed to, its data is going.
+    /// Whether the mount is being removed: requests are no longer routed to it, and its data is being deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub tainted: bool,
-    /// What holds where `config` says nothing.
+    /// The system-wide TTLs, which apply where `config` sets none.
     #[serde(skip)]
     pub system: LeaseLimits,
     #[serde(skip)]
@@ -250,19 +246,19 @@ impl Mount {
         }
     }
 
-    /// The same new mount in `namespace`.
+    /// Moves a new mount from the root namespace into `namespace`.
     pub(crate) fn into_namespace(mut self, namespace: &Namespace) -> Self {
         self.path = namespace.full_path(&self.path);
         self.namespace = namespace.clone();
         self
     }
 
-    /// Its path inside its namespace.
+    /// The mount's path relative to its namespace.
     pub(crate) fn local_path(&self) -> &str {
         self.namespace.local_path(&self.path)
     }
 
-    /// Has `batch` applied only if the state of this mount is still the same. That of a namespace's `sys/` mount is the namespace's.
+    /// Makes `batch` conditional on this mount's `state` being unchanged. For a `sys/` mount, that is the state of its namespace.
     pub(crate) async fn require_same_state(
         &self,
         storage: &Storage,
@@ -277,13 +273,13 @@ impl Mount {
         Ok(())
     }
 
-    /// Gives the mount the identifiers that `digest` stands for, the same ones for the same digest.
+    /// Derives the mount's UUID and accessor from `digest`. The same digest always gives the same identifiers.
     pub fn assign_identifiers(&mut self, digest: &[u8; 32]) {
         (self.uuid, self.accessor) =
             Self::derive_identifiers(self.local_path(), &self.kind, digest);
     }
 
-    /// UUID and accessor (`<type>_<8 hex>`, `auth_` in front for auth methods) from 32 bytes that nobody can choose.
+    /// Derives a UUID and an accessor (`<type>_<8 hex digits>`, prefixed with `auth_` for auth methods) from 32 bytes that no client can choose.
     fn derive_identifiers(path: &str, kind: &str, digest: &[u8; 32]) -> (String, String) {
         let [a, b, c, d, uuid @ .., _, _, _, _, _, _, _, _, _, _, _, _] = *digest;
         let uuid: [u8; 16] = uuid;
@@ -297,8 +293,7 @@ impl Mount {
         (uuid.to_string(), accessor)
     }
 
-    /// Layer of the user data the engine stores. Unless it was [changed](crate::jobs::seal_wrap), what is
-    /// stored without it is refused. Keys that others have left to the server have it in any mount.
+    /// The encryption layer of the user data that the engine stores. A value without this layer is rejected, unless the layer was [changed](crate::jobs::seal_wrap). Engines that store keys have seal wrap even if the mount does not request it.
     #[must_use]
     pub fn data_layer(&self) -> Layer {
         let is_suspended = self
@@ -311,7 +306,7 @@ impl Mount {
         }
     }
 
-    /// Folder of everything the engine stores. The system's own tables have theirs in common.
+    /// The folder for all of the engine's data. `sys/` and `auth/token/` share one.
     #[must_use]
     pub fn folder(&self) -> String {
         self.namespace.storage_path(match self.kind.as_str() {
@@ -326,7 +321,7 @@ impl Mount {
         self.local_path().starts_with(AUTH_PREFIX)
     }
 
-    /// How long what it gives out is valid, if nobody says otherwise.
+    /// The mount's effective default and maximum TTLs.
     pub(crate) fn lifetime(&self) -> TtlCalculation {
         let or_default = |configured, default| if configured == 0 { default } else { configured };
         let max_ttl = or_default(self.config.max_lease_ttl, self.system.longest);
@@ -337,7 +332,7 @@ impl Mount {
         }
     }
 
-    /// Whether it keeps versions of secrets.
+    /// Whether this is a KV version 2 mount.
     pub(crate) fn is_versioned(&self) -> bool {
         let version = self
             .options
@@ -346,7 +341,7 @@ impl Mount {
         self.kind == "kv" && version.is_some_and(|version| version == "2")
     }
 
-    /// As its engine sees it.
+    /// The description of the mount that its engine gets with a request.
     pub(crate) fn to_engine_view(&self) -> strongroom_kit::RequestMount<'_> {
         let lifetime = self.lifetime();
         strongroom_kit::RequestMount {
@@ -360,15 +355,18 @@ impl Mount {
         }
     }
 
-    /// When its users are locked out; `None`: never.
+    /// The effective user lockout settings, or `None` if lockout is disabled.
     fn lockout(&self) -> Option<LockoutConfig> {
         let default = LockoutConfig::default();
         let Some(configured) = &self.config.user_lockout_config else {
             return Some(default);
         };
+        if configured.lockout_disable {
+            return None;
+        }
         let or_default =
             |configured: u64, default: u64| if configured == 0 { default } else { configured };
-        (!configured.lockout_disable).then(|| LockoutConfig {
+        Some(LockoutConfig {
             threshold: or_default(configured.lockout_threshold, default.threshold),
             duration: or_default(configured.lockout_duration, default.duration),
             counter_reset: or_default(
@@ -384,18 +382,19 @@ impl Mount {
             return Ok(());
         }
         Err(Failure::Unavailable(format!(
-            "the mount of type `{}` was created or changed by a newer version; upgrade this node to use it",
+            "the mount of type `{}` was created or changed by a newer version; \
+             upgrade this node to use it",
             self.kind
         )))
     }
 
-    /// Whether this version knows its type and its entry.
+    /// Whether this software supports the mount's type and entry version.
     pub(crate) fn is_supported(&self) -> bool {
         let is_system = matches!(self.kind.as_str(), "system" | "token");
         (is_system && self.version == ENTRY_VERSION) || self.engine().is_some()
     }
 
-    /// Its secrets engine or auth method; `None` for `sys/` and `auth/token/`, and if it is not supported.
+    /// The endpoints of the secrets engine or auth method. `None` for `sys/`, `auth/token/` and unsupported mounts.
     pub(crate) fn engine(&self) -> Option<&'static Endpoints> {
         if self.version != ENTRY_VERSION {
             None
@@ -406,7 +405,7 @@ impl Mount {
         }
     }
 
-    /// Whether the HSM wraps none of its data, and never has.
+    /// Whether the mount does not use seal wrap, and never has.
     pub(crate) fn was_never_wrapped(&self) -> bool {
         self.data_layer() == Layer::Barrier && self.seal_wrap_changed.is_none()
     }
@@ -417,7 +416,8 @@ impl Mount {
             return Ok(());
         }
         Err(MountError::Refused(format!(
-            "the description, options and config of a mount must not exceed {MAX_SETTINGS_BYTES} bytes in total"
+            "the description, options and config of a mount must not exceed \
+             {MAX_SETTINGS_BYTES} bytes in total"
         )))
     }
 
@@ -426,7 +426,7 @@ impl Mount {
     }
 }
 
-/// The mounts every cluster starts with.
+/// Adds the mounts of a new cluster to `batch`.
 pub(crate) fn put_initial_mounts(batch: &mut Batch) {
     for mount in built_in_mounts(&namespaces::ROOT) {
         put(batch, &mount);
@@ -458,24 +458,25 @@ pub(crate) fn built_in_mounts(namespace: &Namespace) -> [Mount; 4] {
 
 #[expect(
     clippy::expect_used,
-    reason = "strings, numbers and maps keyed by strings always encode; an empty entry would spoil the table"
+    reason = "strings, numbers and maps keyed by strings always encode; \
+              an empty entry would corrupt the table"
 )]
 pub(crate) fn put(batch: &mut Batch, mount: &Mount) {
     let json = serde_json::to_vec(mount).expect("a mount encodes as JSON");
     batch.put(mount.stored_path(), json, Layer::Barrier);
 }
 
-/// What to do with a mount.
+/// A change to one entry of the mount table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MountChange {
-    /// Add or replace it.
+    /// Adds or replaces the mount.
     Write,
-    /// Replace a key/value mount of version 1 by one of version 2, which finds the secrets that are there.
+    /// Upgrades a KV mount from version 1 to version 2. Its existing secrets remain readable.
     Upgrade {
-        /// When.
+        /// The time of the upgrade, in milliseconds since the Unix epoch.
         now_ms: u64,
     },
-    /// Take it out of the table.
+    /// Removes the mount from the table.
     Remove,
 }
 
@@ -494,7 +495,7 @@ struct MountIdentity {
 /// Stands in for an entry that this version cannot read, so that its path stays taken and other mounts keep working.
 fn placeholder(entry: &[u8]) -> Option<Mount> {
     let identity: MountIdentity = serde_json::from_slice(entry).ok()?;
-    // These take part in the requests to every other mount.
+    // Requests to every other mount depend on these, so they cannot be placeholders.
     if matches!(identity.kind.as_str(), "system" | "token" | "identity") {
         return None;
     }

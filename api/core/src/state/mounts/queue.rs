@@ -1,5 +1,4 @@
-//! The queue in which changes of the mount table wait on the leader. Without it concurrent changes fail each other's conditions, and each
-//! failure costs a log entry. Correctness rests on those conditions, not on the queue.
+//! The queue in which mount table changes wait on the leader. Without it, concurrent changes fail each other's preconditions, and each failure costs a log entry. Correctness rests on those preconditions, not on the queue.
 
 use std::{
     pin::pin,
@@ -9,23 +8,23 @@ use std::{
 
 use tokio::sync::{Mutex, MutexGuard};
 
-/// A change that takes longer, such as the test of an audit device that hangs, no longer holds up the others.
+/// A change that takes longer, such as the test of a hanging audit device, stops blocking the others.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// First in, first out. Its length is bounded by the number of requests in flight, and each wait by the request's deadline.
+/// A FIFO queue. Its length is bounded by the number of requests in flight, and each wait by the request's deadline.
 #[derive(Default)]
 pub(crate) struct MountChangeQueue {
     head: Mutex<()>,
     permits_granted: AtomicU64,
 }
 
-/// Lets the next change go when it is dropped.
+/// Lets the next change proceed when it is dropped.
 pub(crate) struct MountChangePermit<'a> {
     _head: Option<MutexGuard<'a, ()>>,
 }
 
 impl MountChangeQueue {
-    /// Waits behind all earlier changes, as long as the queue moves.
+    /// Waits for all earlier changes. If the queue makes no progress for [`STALL_TIMEOUT`], proceeds without the lock.
     pub(crate) async fn acquire(&self) -> MountChangePermit<'_> {
         let mut head = pin!(self.head.lock());
         loop {

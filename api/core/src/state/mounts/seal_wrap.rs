@@ -19,12 +19,12 @@ pub(crate) enum SealWrapMode {
     Envelope,
     // The HSM encrypts each value.
     Direct,
-    // The same, and the HSM decrypts a value for every read.
+    // Like `Direct`, and the HSM also decrypts the value for every read.
     DirectUncached,
 }
 
 impl SealWrapMode {
-    /// As in requests.
+    /// Parses the name that requests use.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         serde_json::from_value(name.into()).ok()
     }
@@ -33,7 +33,7 @@ impl SealWrapMode {
         *self == Self::Envelope
     }
 
-    /// Whether it protects less than `other`.
+    /// Whether this mode gives less protection than `other`.
     pub(crate) fn is_weaker_than(self, other: Self) -> bool {
         (self as u8) < (other as u8)
     }
@@ -61,7 +61,7 @@ impl StoredRecord for SealWrapConfig {
 }
 
 impl SealWrapConfig {
-    /// What is stored, or the default.
+    /// Returns the stored configuration, or the default.
     pub(crate) async fn load(storage: &Storage) -> Result<Self, StorageError> {
         let path = format!("sys/{}", Self::FOLDER);
         let Some(stored) = storage.get(&path, Layer::Barrier).await? else {
@@ -75,13 +75,13 @@ impl SealWrapConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct SealWrapChange {
-    /// How often.
+    /// The number of changes.
     pub(crate) count: u64,
-    /// Not all values have followed the last change yet.
+    /// Whether some values have not been converted since the last change.
     pub(crate) converting: bool,
-    /// By `disable_sealwrap`.
+    /// Whether `disable_sealwrap` has suspended seal wrap.
     pub(crate) suspended: bool,
-    /// Only the mode has changed: a value without seal wrap is no secret, and is not converted.
+    /// The last change affected only the mode, so a value without seal wrap is not a secret and is not converted.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) only_mode: bool,
     /// Only the mode has ever changed, so a secret without seal wrap is a forgery.
@@ -93,12 +93,12 @@ pub(crate) struct SealWrapChange {
 }
 
 impl Mount {
-    /// Whether its seal wrap can be changed. The system reads its own mounts directly, and names each value's layer.
+    /// Whether the mount's seal wrap can be changed. The server reads its built-in mounts directly, with a fixed layer for each value.
     pub(crate) fn may_change_seal_wrap(&self) -> bool {
         !matches!(self.kind.as_str(), "system" | "token" | "cubbyhole")
     }
 
-    /// Whether it has seal wrap, unless that is suspended. Engines that store keys always have it.
+    /// Whether the mount uses seal wrap when that is not suspended. Engines that store keys always use it.
     pub(crate) fn wants_seal_wrap(&self) -> bool {
         self.seal_wrap
             || matches!(
@@ -107,19 +107,21 @@ impl Mount {
             )
     }
 
-    /// Its own mode, or else the cluster's default as it last followed it.
+    /// The mount's own mode, or else the default that it last inherited.
     pub(crate) fn effective_seal_wrap_mode(&self) -> SealWrapMode {
         self.seal_wrap_mode.unwrap_or(self.inherited_seal_wrap_mode)
     }
 
-    /// For clients; `None`: envelopes by default, or no seal wrap.
+    /// The mode that responses show. `None` if the mount has no mode of its own and uses envelopes or no seal wrap.
     pub(crate) fn reported_seal_wrap_mode(&self) -> Option<SealWrapMode> {
-        let is_notable =
-            self.seal_wrap_mode.is_some() || !self.effective_seal_wrap_mode().is_envelope();
-        is_notable.then(|| self.effective_seal_wrap_mode())
+        let mode = self.effective_seal_wrap_mode();
+        if self.seal_wrap_mode.is_none() && mode.is_envelope() {
+            return None;
+        }
+        Some(mode)
     }
 
-    /// Whether it writes, or may still hold, values with direct seal wrap.
+    /// Whether the mount writes, or may still hold, values with direct seal wrap.
     pub(crate) fn uses_direct_wrap(&self) -> bool {
         !self.effective_seal_wrap_mode().is_envelope()
             || self
@@ -127,7 +129,7 @@ impl Mount {
                 .is_some_and(|change| change.from_direct)
     }
 
-    /// What it would inherit from the cluster's `default`.
+    /// The mode that the mount would inherit from the cluster's `default`.
     fn mode_to_inherit(&self, default: SealWrapMode) -> SealWrapMode {
         let uses_default =
             self.seal_wrap_mode.is_none() && self.wants_seal_wrap() && self.may_change_seal_wrap();
@@ -142,14 +144,15 @@ impl Mount {
         self.inherited_seal_wrap_mode == self.mode_to_inherit(default)
     }
 
-    /// Takes over the cluster's `default`. A mount with data needs [`Mount::record_seal_wrap_changes_since`] next.
+    /// Inherits the cluster's `default`. For a mount with data, call [`Mount::record_seal_wrap_changes_since`] next.
     pub(crate) fn inherit_mode(&mut self, default: SealWrapMode) {
         self.inherited_seal_wrap_mode = self.mode_to_inherit(default);
     }
 
-    /// Starts the conversion that the settings call for, which were those of `before`.
+    /// Compares the mount's settings with those of `before`, and starts the conversion that the difference requires.
     pub(crate) fn record_seal_wrap_changes_since(&mut self, before: &Self) {
-        let (old, new) = (before.data_layer(), self.data_layer());
+        let old = before.data_layer();
+        let new = self.data_layer();
         let previous_change = before.seal_wrap_changed.unwrap_or_default();
         if !new.has_same_form_as(old) {
             self.record_seal_wrap_change(false);
@@ -166,21 +169,24 @@ impl Mount {
                     .seal_wrap_changed
                     .is_none_or(|change| change.always_wrapped);
         }
-        // Also while seal wrap is suspended, when the layer stays the same.
+        // This also applies while seal wrap is suspended, when the layer stays the same.
         let is_pending = changed.converting || changed.suspended;
         changed.from_direct = is_pending && before.uses_direct_wrap();
     }
 
-    /// For clients, while `seal_wrap` is not the whole truth.
+    /// The state that responses show while the `seal_wrap` setting does not describe all stored values.
     pub(crate) fn seal_wrap_state(&self) -> Option<&'static str> {
         let changed = self.seal_wrap_changed?;
-        changed
-            .suspended
-            .then_some("disabled")
-            .or(changed.converting.then_some("converting"))
+        if changed.suspended {
+            Some("disabled")
+        } else if changed.converting {
+            Some("converting")
+        } else {
+            None
+        }
     }
 
-    /// Nothing is unwrapped for a suspension: it may be one node's mistake.
+    /// Records a change of the mount's seal wrap. A suspension starts no conversion, because it may be one node's misconfiguration.
     pub(crate) fn record_seal_wrap_change(&mut self, suspended: bool) {
         let previous_change = self.seal_wrap_changed.unwrap_or_default();
         self.seal_wrap_changed = Some(SealWrapChange {
@@ -193,7 +199,7 @@ impl Mount {
         });
     }
 
-    /// Its entry, which determines the layer of its secrets.
+    /// The mount's table entry, which determines the encryption layer of its secrets.
     pub(crate) fn layer_source(&self) -> LayerSource {
         LayerSource {
             path: self.stored_path(),

@@ -1,6 +1,6 @@
-//! The mount table in memory, and how it follows the stored one.
+//! The in-memory mount table, and the cache that keeps it in step with storage.
 //!
-//! Invariant: a table shares all that is unchanged with the one before it, so a change costs about the same among ten mounts and ten thousand.
+//! Invariant: a table shares all unchanged data with its predecessor, so a change costs about the same with ten mounts as with ten thousand.
 
 use std::{
     collections::BTreeSet,
@@ -30,46 +30,46 @@ use crate::{
     storage::{Batch, Layer, Storage, StorageError},
 };
 
-/// Where settings are stored that every request depends on: audit devices, quotas, and what browsers may do.
+/// The storage paths of the settings that every request depends on: audit devices, quotas, and the settings for browsers.
 const SETTINGS_PATHS: [&str; 3] = ["sys/audit", "sys/quotas", "sys/web"];
-/// Attempts at a change that others keep overtaking.
+/// How often a reload or a change is attempted while concurrent changes interfere.
 const MAX_ATTEMPTS: usize = 16;
 
-/// Every mount, and some settings, as of one version: what every request needs to know.
+/// All mounts, and the settings that every request needs, as of one version.
 #[derive(Clone, Debug, Default)]
 pub struct MountTable {
-    /// Log index of the last change.
+    /// The log index of the last change.
     pub version: u64,
-    /// The cluster's role when the table was read.
+    /// The cluster's DR role when the table was read.
     dr_role: DrRole,
-    /// By full path, of all namespaces.
+    /// The mounts of all namespaces, by full path.
     pub mounts: Map<String, Arc<Mount>>,
     by_uuid: Map<String, Arc<Mount>>,
     by_accessor: Map<String, Arc<Mount>>,
-    /// By the ID of their namespace, and then by full path.
+    /// The mounts by namespace ID, then by full path.
     by_namespace: Map<(String, String), Arc<Mount>>,
-    /// Those whose engine has periodic work, by UUID.
+    /// The mounts whose engine has a periodic task, by UUID.
     periodic: Map<String, Arc<Mount>>,
-    /// How many there are under each first segment of a path.
+    /// The number of mounts under each first path segment.
     counts_by_first_segment: Map<String, usize>,
-    /// As `namespaces`, by the namespace's ID.
+    /// The same mounts as `namespaces`, by namespace ID.
     namespace_ids: Map<String, Arc<Mount>>,
-    /// The number that the next change gets in the [record](changes); `None` below feature level 2.
+    /// The number that the next change gets in the [log of changes](changes). `None` below feature level 2.
     next_change_number: Option<u64>,
     /// The `sys/` mount of each namespace but the root, by the namespace's path.
     pub(crate) namespaces: Map<String, Arc<Mount>>,
-    /// What is stored about auditing, and the log index of its last write.
+    /// The log index of the audit table's last write, and the table.
     pub(crate) audit: (u64, Arc<audit::AuditTable>),
-    /// The same about quotas.
+    /// The log index of the quotas' last write, and the quotas.
     pub(crate) quotas: (u64, Arc<Quotas>),
-    /// The same about browsers.
+    /// The log index of the web settings' last write, and the settings.
     pub(crate) web: (u64, Arc<WebSettings>),
-    /// The state of the import, and the log index of its last write.
+    /// The log index of the import state's last write, and the state.
     pub(crate) import: (u64, Arc<ImportState>),
 }
 
 impl MountTable {
-    /// The mount that answers for `path` (without the leading `/v1/`), and the path inside it.
+    /// The mount that serves `path` (without the leading `/v1/`), and the path relative to that mount.
     #[must_use]
     pub fn route<'p>(&self, path: &'p str) -> Option<(&Arc<Mount>, &'p str)> {
         match self.find_by_prefix(path) {
@@ -82,7 +82,7 @@ impl MountTable {
         self.version == version && version != 0 && self.dr_role == role
     }
 
-    /// The mount whose path begins `path`, and the rest.
+    /// The mount whose path is a prefix of `path`, and the rest of `path`.
     fn find_by_prefix<'p>(&self, path: &'p str) -> Option<(&Arc<Mount>, &'p str)> {
         memchr::memchr_iter(b'/', path.as_bytes()).find_map(|index| {
             let (folder, relative_path) = path.split_at_checked(index + 1)?;
@@ -90,7 +90,7 @@ impl MountTable {
         })
     }
 
-    /// The mounts at and below `folder`, in the order of their paths.
+    /// The mounts at and below `folder`, ordered by path.
     pub(crate) fn mounts_under<'t>(
         &'t self,
         folder: &str,
@@ -101,7 +101,7 @@ impl MountTable {
         below.map(|(_, mount)| mount)
     }
 
-    /// The mount with this UUID, also while it is being removed.
+    /// The mount with this UUID, even if it is being removed.
     pub(crate) fn find_by_uuid(&self, uuid: &str) -> Option<&Arc<Mount>> {
         self.by_uuid.get(uuid)
     }
@@ -111,7 +111,7 @@ impl MountTable {
         self.by_accessor.get(accessor)
     }
 
-    /// The mounts of one namespace, without those of the namespaces below it, in the order of their paths.
+    /// The mounts of one namespace, without those of its descendants, ordered by path.
     pub(crate) fn mounts_in_namespace<'t>(
         &'t self,
         namespace: &'t Namespace,
@@ -126,7 +126,7 @@ impl MountTable {
         self.periodic.values()
     }
 
-    /// How many mounts have a path that begins with this segment.
+    /// The number of mounts whose path begins with this segment.
     pub(crate) fn count_under(&self, segment: &str) -> usize {
         self.counts_by_first_segment
             .get(segment)
@@ -139,13 +139,13 @@ impl MountTable {
         self.namespace_ids.get(id).map(|system| &system.namespace)
     }
 
-    /// The `sys/` mount of a namespace other than the root, if that is still there.
+    /// The `sys/` mount of a namespace other than the root, if the namespace still exists.
     pub(crate) fn system_mount(&self, namespace: &Namespace) -> Option<&Arc<Mount>> {
         let candidate = self.namespaces.get(namespace.path());
         candidate.filter(|system| system.namespace == *namespace)
     }
 
-    /// A table of `mounts`, which have different UUIDs, that is not read from storage.
+    /// Builds a table from `mounts` instead of storage. Their UUIDs must be distinct.
     pub(crate) fn from_mounts(mounts: impl Iterator<Item = Mount>) -> Self {
         let mut table = Self::default();
         mounts.for_each(|mount| table.insert(mount));
@@ -169,6 +169,7 @@ impl MountTable {
             self.periodic
                 .insert_mut(mount.uuid.clone(), Arc::clone(&mount));
         }
+
         let segment = first_segment(&mount.path);
         let count = self.count_under(segment) + 1;
         self.counts_by_first_segment
@@ -192,6 +193,7 @@ impl MountTable {
             self.namespace_ids.remove_mut(id);
         }
         self.periodic.remove_mut(uuid);
+
         let segment = first_segment(&mount.path);
         match self.count_under(segment) {
             0 | 1 => {
@@ -201,6 +203,7 @@ impl MountTable {
                 .counts_by_first_segment
                 .insert_mut(segment.to_owned(), count - 1),
         }
+
         self.by_namespace
             .remove_mut(&(id.to_owned(), mount.path.clone()));
         self.by_uuid.remove_mut(uuid);
@@ -208,8 +211,7 @@ impl MountTable {
         self.mounts.remove_mut(&mount.path);
     }
 
-    /// Of a namespace that is being deleted, all mounts but `sys/` go out of routing. Only the namespaces of the `reloaded` mounts can
-    /// have such mounts left.
+    /// Taints all mounts except `sys/` in namespaces that are being deleted, which takes them out of routing. Only the namespaces of the `reloaded` mounts can still have untainted mounts.
     fn taint_deleted(&mut self, reloaded: &BTreeSet<String>) {
         let deleted: BTreeSet<_> = reloaded
             .iter()
@@ -217,6 +219,7 @@ impl MountTable {
             .filter(|system| system.state.tainted)
             .map(|system| system.namespace.path())
             .collect();
+
         let contained_mounts: Vec<_> = deleted
             .into_iter()
             .flat_map(|folder| self.mounts_under(folder))
@@ -232,7 +235,7 @@ impl MountTable {
         }
     }
 
-    /// Has `batch` applied only if no mount has changed since.
+    /// Makes `batch` conditional on this table still being the current version.
     pub(crate) fn require_unchanged(&self, batch: &mut Batch) {
         let precondition = match self.version {
             0 => Precondition::Absent,
@@ -241,7 +244,7 @@ impl MountTable {
         batch.check(VERSION_PATH, precondition);
     }
 
-    /// Adds to `batch` that some mounts are written and some removed, if no mount has changed since.
+    /// Adds the writes and removals of mounts to `batch`, on the precondition that the table is unchanged.
     pub(crate) fn rewrite(
         &self,
         written: &[&Mount],
@@ -263,7 +266,7 @@ impl MountTable {
         )
     }
 
-    /// Adds to `batch` that it is the next change of this table, and is about these mounts.
+    /// Records in `batch` that it is the next change of this table and affects the mounts with these `uuids`.
     fn record_change(&self, uuids: Vec<String>, batch: &mut Batch) -> Result<(), StorageError> {
         let change = MountChangeRecord {
             after: self.version,
@@ -273,7 +276,7 @@ impl MountTable {
         changes::record_change(&change, batch)
     }
 
-    /// Whether another mount has the accessor of `new`. Accessors are short, and quotas and engines' connections go by them.
+    /// Whether another mount has the accessor of `new`. Accessors are short enough to collide, and quotas and engines' connections are keyed by them.
     pub(crate) fn has_accessor_collision(&self, new: &Mount) -> bool {
         self.find_by_accessor(&new.accessor)
             .is_some_and(|mount| mount.uuid != new.uuid)
@@ -294,7 +297,7 @@ fn first_segment(path: &str) -> &str {
 /// Why a mount was not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MountError {
-    /// The text is for the caller.
+    /// The change was rejected. The message is for the caller.
     #[error("{0}")]
     Refused(String),
     /// See [`StorageError`].
@@ -311,11 +314,11 @@ impl From<MountError> for ApiError {
     }
 }
 
-/// The table in memory, read again when its version has changed.
+/// Caches the mount table, and reloads it when the stored version changes.
 #[derive(Default)]
 pub struct MountTableCache {
     table: ArcSwap<MountTable>,
-    /// Stored key of [`VERSION_PATH`], which every request asks for.
+    /// The stored key of [`VERSION_PATH`], cached because every request needs it.
     version_key: OnceLock<Vec<u8>>,
     limits: LeaseLimits,
     queue: MountChangeQueue,
@@ -324,7 +327,7 @@ pub struct MountTableCache {
 }
 
 impl MountTableCache {
-    /// A table that is read when it is first asked for.
+    /// Creates an empty cache. The table is loaded on first use.
     #[must_use]
     pub fn new(limits: LeaseLimits) -> Self {
         Self {
@@ -333,7 +336,7 @@ impl MountTableCache {
         }
     }
 
-    /// What holds where a mount says nothing.
+    /// The system-wide TTLs, for mounts that set none.
     pub(crate) fn limits(&self) -> LeaseLimits {
         self.limits
     }
@@ -351,17 +354,18 @@ impl MountTableCache {
     async fn refresh(&self, storage: &Storage) -> Result<Arc<MountTable>, StorageError> {
         let _reload_guard = self.reload_lock.lock().await;
         let mut version = self.version(storage).await?;
-        // Another request may have been quicker.
+        // Another request may have reloaded the table while this one waited for the lock.
         let cached = self.table.load_full();
         let role = storage.barrier().dr_role();
         if cached.is_as_of(version, role) {
             return Ok(cached);
         }
-        // Each of its mounts is as of its version or later, so an attempt continues the one before it.
+
+        // Every mount in `table` is at least as new as its version, so each attempt builds on the previous one.
         let mut table = MountTable::clone(&cached);
         let mut reloaded = BTreeSet::new();
         for _ in 0..MAX_ATTEMPTS {
-            // Replicated changes name the log indexes of another cluster.
+            // Replicated change records refer to the log indexes of another cluster.
             let is_continued = table.dr_role == role && !role.is_secondary();
             let known_version = if is_continued { table.version } else { 0 };
             let missed = changes::changes_since(storage, known_version).await?;
@@ -372,16 +376,19 @@ impl MountTableCache {
                     storage.list(FOLDER).await?.into_iter().collect()
                 }
             };
+
             self.reload_mounts(storage, &mut table, &cached, &uuids)
                 .await?;
             reloaded.extend(uuids);
-            (table.version, table.dr_role) = (version, role);
+            table.version = version;
+            table.dr_role = role;
             table.audit = read_settings(storage, &cached.audit).await?;
             table.quotas = read_settings(storage, &cached.quotas).await?;
             table.web = read_settings(storage, &cached.web).await?;
             table.import = read_settings(storage, &cached.import).await?;
+
+            // The table is consistent only if the version did not change while it was read.
             version = self.version(storage).await?;
-            // Only what was read without a change in between is a table that existed.
             if version == table.version {
                 let may_number = storage.feature_level() >= Feature::VaultSettings.level();
                 let next_number = missed.last_number.and_then(|last| last.checked_add(1));
@@ -395,7 +402,7 @@ impl MountTableCache {
         Err(StoreError::Busy.into())
     }
 
-    /// Replaces the mounts with these `uuids` in `table` by what is stored. `cached` is the table in use.
+    /// Replaces the mounts with these `uuids` in `table` with their stored entries. `cached` is the table in use.
     async fn reload_mounts(
         &self,
         storage: &Storage,
@@ -403,7 +410,7 @@ impl MountTableCache {
         cached: &MountTable,
         uuids: &BTreeSet<String>,
     ) -> Result<(), StorageError> {
-        // All of them first: one may have taken another's path.
+        // Remove all of them first, because one may have taken another's path.
         for uuid in uuids {
             table.remove(uuid);
         }
@@ -425,18 +432,18 @@ impl MountTableCache {
         Ok(())
     }
 
-    /// The table as this node knew it last: for what makes no difference if it is old.
+    /// The last table that this node loaded, for uses where a stale one is harmless.
     pub(crate) fn cached(&self) -> Arc<MountTable> {
         self.table.load_full()
     }
 
-    /// Log index of the last change; 0 before the first.
+    /// The log index of the last change, or 0 before the first.
     async fn version(&self, storage: &Storage) -> Result<u64, StorageError> {
         let key = self.version_key(storage)?;
         Ok(storage.mod_index(key).await?.unwrap_or(0))
     }
 
-    /// Stored key whose last write is the last change of the table: [`MountTable::version`] is its log index.
+    /// The stored key that every change of the table writes. [`MountTable::version`] is the log index of its last write.
     pub fn version_key(&self, storage: &Storage) -> Result<&[u8], StorageError> {
         Ok(match self.version_key.get() {
             Some(key) => key,
@@ -447,15 +454,14 @@ impl MountTableCache {
         })
     }
 
-    /// Waits behind all earlier changes of the table. Not for a caller of [`MountTableCache::change`], which waits itself.
+    /// Waits for all earlier changes of the table. Must not be combined with [`MountTableCache::change`], which acquires a permit itself.
     pub(crate) async fn acquire_change_permit(&self) -> MountChangePermit<'_> {
         self.queue.acquire().await
     }
 
-    /// Decides a change on the current table and commits it, after all earlier ones; again if another node's came first.
+    /// Computes a change from the current table and commits it, after all earlier changes. Retries if a concurrent change was committed first.
     ///
-    /// `decide` gives the mount to write and whether to remove it instead; `None` changes nothing. Success says that the change
-    /// has been made once, not that the table still has it: `request_id` may be that of a repetition, which changes nothing.
+    /// `decide` returns the mount and what to do with it, or `None` to change nothing. Success means that the change was applied once, not that the table still reflects it: `request_id` may belong to a retry, which changes nothing.
     pub async fn change(
         &self,
         storage: &Storage,
@@ -474,9 +480,12 @@ impl MountTableCache {
                 let supported = stored.check_supported();
                 supported.map_err(|error| MountError::Refused(error.to_string()))?;
             }
-            if let Some((mount, _)) = decision.as_ref().filter(|(mount, _)| !mount.tainted) {
+            if let Some((mount, _)) = &decision
+                && !mount.tainted
+            {
                 mount.check_size()?;
             }
+
             let mut batch = Batch::default();
             table.require_unchanged(&mut batch);
             match &decision {
@@ -497,12 +506,13 @@ impl MountTableCache {
                 Some((mount, MountChange::Remove)) => {
                     batch.delete(mount.stored_path());
                 }
-                // Committed all the same: a late copy of the request must not find anything to change either.
+                // The empty batch is still committed, so that a late copy of the request changes nothing either.
                 None => {}
             }
             if let Some((mount, _)) = &decision {
                 table.record_change(vec![mount.uuid.clone()], &mut batch)?;
             }
+
             match storage.commit(batch, &request_id, deadline).await {
                 Ok(_) => return Ok(()),
                 Err(StorageError::Store(StoreError::CheckFailed)) => {
@@ -515,7 +525,7 @@ impl MountTableCache {
     }
 }
 
-/// Settings of one kind, if they are not as they were `known`.
+/// Reads the settings of one kind and their log index. Reuses `cached` if they have not changed.
 async fn read_settings<T: StoredRecord + Default>(
     storage: &Storage,
     cached: &(u64, Arc<T>),
@@ -532,7 +542,7 @@ async fn read_settings<T: StoredRecord + Default>(
     Ok((stored.mod_index, Arc::new(settings)))
 }
 
-/// Adds to a batch, if it changes settings, what makes every node look at them.
+/// If `batch` writes settings, also bumps the table version, so that every node reloads them.
 pub(crate) fn bump_version_if_settings_change(
     table: &MountTable,
     batch: &mut Batch,

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Only the mount holds their handles, and the node drops a route series that has no handle. So the series disappear with the mount.
-//! - A timer is registered at its first use. After that, recording takes no lock and no memory.
+//! - A timer is registered at its first use. After that, recording neither locks nor allocates.
 
 use std::{
     fmt,
@@ -15,14 +15,14 @@ use strongroom_kit::Operation;
 
 use super::Mount;
 
-/// How the names of route timers begin. The operation and the mount's path follow, separated by a dot.
+/// The prefix of the names of route timers. The operation and the mount's path follow, separated by a dot.
 pub const ROUTE_METRICS: &str = "vault.route.";
 
 /// One timer for each of Vault's operations, shared by all copies of a mount.
 #[derive(Clone, Default)]
 pub(super) struct RouteTimers(Arc<[OnceLock<Histogram>; 6]>);
 
-/// Timers are no part of what a mount is.
+/// Timers do not take part in the comparison of mounts.
 impl PartialEq for RouteTimers {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -38,7 +38,7 @@ impl fmt::Debug for RouteTimers {
 }
 
 impl Mount {
-    /// Records the time of a request. `creates`: it is known to write something that did not exist.
+    /// Records the duration of a request. `creates` is true for a write that is known to create its target.
     pub(crate) fn record_request(&self, operation: Operation, creates: bool, duration: Duration) {
         let [create, read, update, patch, delete, list] = &*self.timers.0;
         let (timer, operation) = match operation {
@@ -56,7 +56,7 @@ impl Mount {
         timer.get_or_init(register).record(duration.as_secs_f64());
     }
 
-    /// Continues the timers of this mount's `earlier` entry, unless it has moved since.
+    /// Takes over the timers of this mount's `previous` entry, unless the mount's path has changed.
     pub(super) fn inherit_timers(&mut self, previous: &Self) {
         if previous.path == self.path {
             self.timers = previous.timers.clone();

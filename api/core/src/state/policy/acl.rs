@@ -1,4 +1,4 @@
-//! All policies of a token, compiled: consulted for every request.
+//! The ACL: the compiled rules of all policies of a token, consulted for every request.
 
 use std::sync::Arc;
 
@@ -12,18 +12,17 @@ use super::{
     rules::CAPABILITY_NAMES,
 };
 
-/// What a token may do. Does not change: another policy makes another one.
+/// The compiled rules of a token's policies. Immutable: a policy change produces a new ACL.
 #[derive(Debug, Default)]
 pub struct Acl {
     is_root: bool,
     rules: AclIndex,
-    /// The rules as Vault fills in their templates, if that differs. A request must pass both, because leaving a narrow rule out
-    /// lets a broader one decide.
+    /// The rules with their templates expanded as Vault does it, if that differs from `rules`. A request must pass both, because omitting a narrow rule lets a broader one decide.
     vault_rules: Option<AclIndex>,
     pub(super) skipped_rules: Vec<(RuleSource, RuleSkipReason)>,
 }
 
-/// Names of capabilities, sorted; `deny` if there are none.
+/// The sorted names of `capabilities`, or `deny` if there are none.
 pub(super) fn capability_names(capabilities: Capabilities) -> Vec<&'static str> {
     let mut names: Vec<_> = CAPABILITY_NAMES
         .iter()
@@ -39,7 +38,7 @@ pub(super) fn capability_names(capabilities: Capabilities) -> Vec<&'static str> 
 }
 
 impl Acl {
-    /// Of all policies of a token. One with the name `root` allows everything; otherwise a disabled one denies everything.
+    /// Compiles all policies of a token. A policy named `root` allows everything. Otherwise, a disabled policy denies everything.
     #[must_use]
     pub fn new(policies: &[Arc<AclPolicy>], subject: &PolicySubject) -> Self {
         if policies.iter().any(|policy| policy.name() == "root") {
@@ -48,6 +47,7 @@ impl Acl {
         if policies.iter().any(|policy| policy.is_disabled) {
             return Self::new(&[], subject);
         }
+
         let rules = policies.iter().flat_map(|policy| {
             policy
                 .rules
@@ -58,23 +58,29 @@ impl Acl {
                     (rule, RuleSource { policy, rule_index })
                 })
         });
-        let (mut filled, mut skipped_rules, mut differs_from_vault) =
-            (Vec::new(), Vec::new(), false);
+
+        let mut filled = Vec::new();
+        let mut skipped_rules = Vec::new();
+        let mut differs_from_vault = false;
         for (rule, source) in rules.clone() {
             let denies = rule.capabilities == Capabilities::DENY;
-            // Nobody escapes what is denied to them by a name with a slash.
+            // A name with a slash must not let an entity escape a deny rule.
             let our_pattern = rule
                 .template
                 .fill(subject, source.policy.allows_slashes_in_templates || denies);
             if rule.template.is_templated() {
                 let vault_pattern = rule.template.fill_as_vault(subject);
                 differs_from_vault |= our_pattern.as_ref().ok() != vault_pattern.as_ref().ok();
-                let reason = our_pattern.as_ref().err().cloned();
-                let reason = reason.or(vault_pattern.err().filter(|_| !denies));
+                let reason = match (&our_pattern, vault_pattern) {
+                    (Err(reason), _) => Some(reason.clone()),
+                    (Ok(_), Err(reason)) if !denies => Some(reason),
+                    (Ok(_), _) => None,
+                };
                 skipped_rules.extend(reason.map(|reason| (source.clone(), reason)));
             }
             filled.extend(our_pattern.ok().map(|pattern| (pattern, rule, source)));
         }
+
         let vault_rules = rules.filter_map(|(rule, source)| {
             Some((rule.template.fill_as_vault(subject).ok()?, rule, source))
         });
@@ -86,7 +92,7 @@ impl Acl {
         }
     }
 
-    /// Everything is allowed.
+    /// An ACL that allows everything.
     #[must_use]
     pub fn root() -> Self {
         Self {
@@ -101,8 +107,7 @@ impl Acl {
         self.is_root
     }
 
-    /// What the token may do at `path` (all of it behind `/v1/`; with a slash at the end if it is listed), before parameters are looked
-    /// at. [`Capabilities::DENY`], and nothing else, if a rule denies it.
+    /// The token's capabilities on `path`, before parameter constraints are checked. `path` is everything after `/v1/`, with a trailing slash for a list. Returns exactly [`Capabilities::DENY`] if a rule denies the path.
     #[must_use]
     pub fn capabilities_for<'p>(
         &self,
@@ -113,7 +118,7 @@ impl Acl {
         capabilities.unwrap_or_default()
     }
 
-    /// The same if the operation is allowed with these fields, and with an answer that is wrapped for so many seconds.
+    /// The token's capabilities on `path`, if the operation is allowed with these `fields` and this response-wrapping TTL in seconds.
     #[must_use]
     pub fn allows<'p>(
         &self,
@@ -132,7 +137,7 @@ impl Acl {
         (conditions_hold && permits(capabilities, operation)).then_some(capabilities)
     }
 
-    /// Sorted names of what the token may do at `path`, as `sys/capabilities` says them.
+    /// The sorted names of the token's capabilities on `path`, as `sys/capabilities` reports them.
     #[must_use]
     pub fn capability_names<'p>(&self, path: impl Into<RequestPath<'p>>) -> Vec<&'static str> {
         if self.is_root {
@@ -141,7 +146,7 @@ impl Acl {
         capability_names(self.capabilities_for(path, Operation::List))
     }
 
-    /// Whether something in the mount at this path (which ends with a slash) may be allowed.
+    /// Whether the token may have access to anything in the mount at this path, which ends with a slash.
     #[must_use]
     pub fn can_see_mount(&self, mount_path: &str) -> bool {
         self.is_root || self.indexes().all(|index| index.can_see_mount(mount_path))
@@ -179,7 +184,7 @@ impl Acl {
         std::iter::once(&self.rules).chain(&self.vault_rules)
     }
 
-    /// The rights that all deciding grants have in common; `None` if no rule matches. Calls `visit` with each of these grants.
+    /// The capabilities that all deciding grants have in common, or `None` if no rule matches. Calls `visit` with each of these grants.
     pub(super) fn decide<'a>(
         &'a self,
         path: &RequestPath<'_>,
@@ -204,7 +209,7 @@ impl Acl {
     }
 }
 
-/// Whether `rights` are enough for `operation`; whether a write needs `create` or `update` is known where it is carried out.
+/// Whether `capabilities` suffice for `operation`. Whether a write needs `create` or `update` is determined when it is executed.
 pub(super) fn permits(capabilities: Capabilities, operation: Operation) -> bool {
     capabilities.contains(Capabilities::for_operation(operation))
         || (operation == Operation::Write && capabilities.contains(Capabilities::CREATE))

@@ -1,4 +1,4 @@
-//! What a rule says about a request besides its path: parameters, and how long its answer is wrapped.
+//! A rule's constraints besides its path: request parameters and the response-wrapping TTL.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,23 +7,23 @@ use strongroom_kit::{Operation, RequestFields, case::Case as _};
 
 use super::values;
 
-/// By a parameter's name, in lower case, the values that are meant; none: all.
+/// The listed values by lowercase parameter name. An empty list stands for all values.
 pub(super) type ParameterConstraints = BTreeMap<String, Vec<Value>>;
 
-/// All must hold. The default always does.
+/// The constraints of a rule, all of which must hold. The default value constrains nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct RuleConstraints {
     pub(super) allowed: ParameterConstraints,
     pub(super) denied: ParameterConstraints,
-    /// Names in lower case.
+    /// The lowercase names of the required parameters.
     pub(super) required: BTreeSet<String>,
-    /// Seconds; 0: none.
+    /// In seconds, or 0 for no minimum.
     pub(super) min_wrapping_ttl: u64,
-    /// Seconds; 0: none.
+    /// In seconds, or 0 for no maximum.
     pub(super) max_wrapping_ttl: u64,
 }
 
-/// Adds values; a name without any stands for all.
+/// Adds `values` to those of the parameter `name`. An empty list stands for all values, and so absorbs any other.
 pub(super) fn add_values(parameters: &mut ParameterConstraints, name: &str, values: &[Value]) {
     match parameters.get_mut(name) {
         Some(existing) if existing.is_empty() || values.is_empty() => existing.clear(),
@@ -35,7 +35,7 @@ pub(super) fn add_values(parameters: &mut ParameterConstraints, name: &str, valu
 }
 
 impl RuleConstraints {
-    /// Together with those of another rule for the same path.
+    /// Merges in the constraints of another rule for the same path.
     pub(super) fn merge(&mut self, other: &Self) {
         for (name, values) in &other.allowed {
             add_values(&mut self.allowed, name, values);
@@ -48,14 +48,14 @@ impl RuleConstraints {
             (&mut self.min_wrapping_ttl, other.min_wrapping_ttl),
             (&mut self.max_wrapping_ttl, other.max_wrapping_ttl),
         ] {
-            // The shorter one, as in Vault; 0 is none.
+            // The shorter TTL wins, as in Vault. 0 means unset.
             if *own_ttl == 0 || (other_ttl > 0 && other_ttl < *own_ttl) {
                 *own_ttl = other_ttl;
             }
         }
     }
 
-    /// Whether a request with these fields, whose answer is wrapped for so many seconds, is as the rules want it.
+    /// Whether a request with these `fields` and this response-wrapping TTL in seconds meets the constraints.
     pub(super) fn are_met(
         &self,
         operation: Operation,
@@ -78,8 +78,7 @@ impl RuleConstraints {
         }
     }
 
-    /// Handlers take `null` for a missing parameter. An empty value passes every list of allowed values, so it counts only if the
-    /// list names it.
+    /// Whether a required parameter is present. Handlers treat `null` as missing. An empty value passes every list of allowed values, so it counts only if the list names it.
     fn is_present(&self, name: &str, fields: &RequestFields) -> bool {
         let Some(value) = fields.get(name).filter(|value| !value.is_null()) else {
             return false;
@@ -115,7 +114,7 @@ impl RuleConstraints {
             || fields.iter().all(allows)
     }
 
-    /// As `resultant-acl` shows them.
+    /// Adds the constraints to `object`, in the format of `resultant-acl`.
     pub(super) fn write_json(&self, object: &mut Map<String, Value>) {
         for (name, parameters) in [
             ("allowed_parameters", &self.allowed),

@@ -34,7 +34,7 @@ impl Acl {
             .is_none()
     }
 
-    /// As [`Acl::capabilities`], without those that an equivalent withholds. `added` looks up the endpoint for an operation on `path`.
+    /// Like [`Acl::capability_names`], without the capabilities that an equivalent withholds. `added_endpoint` looks up the endpoint for an operation on `path`.
     pub(crate) fn effective_capabilities(
         &self,
         path: &RequestPath<'_>,
@@ -47,7 +47,7 @@ impl Acl {
         capability_names(self.without_withheld(capabilities, path, added_endpoint))
     }
 
-    /// As [`Acl::explain`], with the rules for an equivalent if those deny the operation.
+    /// Like [`Acl::explain`], but reports the rules for an equivalent if those deny the operation.
     pub(crate) fn explain_effective(
         &self,
         path: &RequestPath<'_>,
@@ -58,18 +58,19 @@ impl Acl {
         if self.is_root() {
             return explanation;
         }
+
         let capabilities = self.capabilities_for(path, operation);
         explanation.capabilities =
             capability_names(self.without_withheld(capabilities, path, &added_endpoint));
-        let unmet = added_endpoint(operation)
-            .filter(|_| explanation.allowed)
-            .and_then(|added_endpoint| {
-                self.find_unmet_equivalent(path, operation, &added_endpoint, None)
-            });
-        if let Some(unmet) = unmet {
+
+        if explanation.allowed
+            && let Some(endpoint) = added_endpoint(operation)
+            && let Some(unmet) = self.find_unmet_equivalent(path, operation, &endpoint, None)
+        {
             explanation.allowed = false;
             explanation.reason = format!(
-                "only a wildcard matches this endpoint, which Vault lacks, so it also requires {} on {}",
+                "only a wildcard matches this endpoint, which Vault lacks, \
+                 so it also requires {} on {}",
                 capability_names(required_capabilities(unmet.operation, unmet.needs_sudo))
                     .join(" and "),
                 unmet.path.replace(UNNAMED, "*"),
@@ -102,7 +103,7 @@ impl Acl {
         capabilities
     }
 
-    /// Without `parameters`, constraints are not checked.
+    /// The first equivalent that the policies do not allow, unless a rule names the endpoint explicitly. Without `parameters`, constraints are not checked.
     fn find_unmet_equivalent(
         &self,
         path: &RequestPath<'_>,
@@ -113,6 +114,7 @@ impl Acl {
         let mount = path.text().strip_suffix(added_endpoint.path.as_str());
         let mount = mount.unwrap_or_default();
         let unnamed_path = format!("{mount}{}", added_endpoint.unnamed_path);
+
         let is_named_in = |index: &AclIndex| {
             let by_wildcard: Vec<&AclGrant> =
                 index.matching_grants(&unnamed_path, operation).collect();
@@ -126,6 +128,7 @@ impl Acl {
         if self.is_root() || self.indexes().all(is_named_in) {
             return None;
         }
+
         added_endpoint.equivalents.iter().find_map(|equivalent| {
             let text = format!("{mount}{}", equivalent.path);
             let paths = if equivalent.for_each_entry {
@@ -163,7 +166,7 @@ impl Acl {
         })
     }
 
-    /// Paths in `folder` that stand for all of its entries: one that no rule singles out, and one for each rule that matches some.
+    /// Representative paths for all entries of `folder`: one that no rule singles out, and one for each rule that matches some entries.
     fn distinct_entries(&self, folder: &str) -> Vec<String> {
         let grants = self.indexes().flat_map(AclIndex::grants);
         let singled_out = grants.filter_map(|grant| grant.pattern.entry_in(folder));

@@ -1,4 +1,4 @@
-//! Why a token may or may not do something.
+//! Explains why an ACL allows or denies an operation.
 
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -10,7 +10,7 @@ use super::{
     index::{AclGrant, RuleSource},
 };
 
-/// Rules that are shown besides those that decide.
+/// The maximum number of rules that are shown besides the deciding ones.
 const MAX_OTHER_RULES: usize = 50;
 
 /// The rules that decide whether an operation is allowed on a path.
@@ -75,7 +75,7 @@ impl ExplainedRule {
 }
 
 impl Acl {
-    /// Which rules decide about `operation` at `path`.
+    /// Explains which rules decide whether `operation` is allowed on `path`.
     #[must_use]
     pub fn explain<'p>(
         &self,
@@ -85,7 +85,8 @@ impl Acl {
         let path = path.into();
         let mut deciding_grants = Vec::<&AclGrant>::new();
         let capabilities = self.decide(&path, operation, |grant| deciding_grants.push(grant));
-        // Of several that must all allow the request, the one that stands in its way.
+
+        // If several grants must all allow the request, report the most restrictive one.
         let strictest = deciding_grants.iter().min_by_key(|grant| {
             let allows = permits(grant.capabilities, operation);
             (
@@ -94,8 +95,13 @@ impl Acl {
                 grant.conditions.is_none(),
             )
         });
-        let deciding_grant = strictest.copied().filter(|_| capabilities.is_some());
+        let deciding_grant = if capabilities.is_some() {
+            strictest.copied()
+        } else {
+            None
+        };
         let capabilities = capabilities.unwrap_or_default();
+
         let mut other_grants = Vec::<&AclGrant>::new();
         let matching = self
             .indexes()
@@ -108,6 +114,7 @@ impl Acl {
             }
         }
         let skipped_rules = self.skipped_rules.iter().take(MAX_OTHER_RULES);
+
         let required = match operation {
             Operation::Read => "read",
             Operation::List => "list",
@@ -130,6 +137,7 @@ impl Acl {
             }
             Some(_) => "allowed by the most specific matching path".to_owned(),
         };
+
         Explanation {
             allowed,
             reason,

@@ -1,8 +1,6 @@
-//! Finds the rules that decide about a path.
+//! Finds the rules that decide access to a path.
 //!
-//! Rules are kept in the order of their head, the text before the first wildcard. The longest head that a path begins with is near the
-//! path's own place in that order, and every head knows the next shorter one that it begins with itself. A longer head has
-//! precedence, so the first match on this way decides.
+//! Rules are sorted by their *head*, the text before the first wildcard. The longest head that is a prefix of a path is near the path's own position in that order, and every head links to the longest other head that is a prefix of it. A longer head has precedence, so the first match along these links decides.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,25 +14,25 @@ use super::{
     spelling::{CaseFoldedPath, RequestPath},
 };
 
-/// Rules with their templates filled in.
+/// A searchable set of rules with their templates expanded.
 #[derive(Debug, Default)]
 pub(super) struct AclIndex {
-    /// In order of their text.
+    /// Sorted by text.
     heads: Vec<AclPrefixEntry>,
 }
 
 #[derive(Debug)]
 struct AclPrefixEntry {
     text: String,
-    /// Place of the longest other head that this begins with.
+    /// The position of the longest other head that is a prefix of this one.
     parent: Option<usize>,
-    /// For the path that is the head itself.
+    /// The grant for the exact path that equals the head.
     exact: Option<AclGrant>,
-    /// In order of precedence.
+    /// The wildcard grants with this head, in order of precedence.
     wildcards: Vec<AclGrant>,
 }
 
-/// What all rules of one path say together.
+/// The merged rules for one path pattern.
 #[derive(Debug)]
 pub(super) struct AclGrant {
     pub(super) pattern: AclPathPattern,
@@ -43,7 +41,7 @@ pub(super) struct AclGrant {
     pub(super) sources: Vec<RuleSource>,
 }
 
-/// A rule: its policy, and its place there.
+/// Identifies a rule by its policy and its position in that policy.
 #[derive(Clone, Debug)]
 pub(super) struct RuleSource {
     pub(super) policy: Arc<AclPolicy>,
@@ -61,7 +59,8 @@ impl AclGrant {
         self.sources.push(source);
         self.capabilities = self.capabilities.union(rule.capabilities);
         if self.denies() {
-            (self.capabilities, self.conditions) = (Capabilities::DENY, None);
+            self.capabilities = Capabilities::DENY;
+            self.conditions = None;
             return;
         }
         match (&mut self.conditions, &rule.conditions) {
@@ -75,7 +74,6 @@ impl AclGrant {
         self.capabilities.contains(Capabilities::DENY)
     }
 
-    /// Whether it allows anything at all.
     fn allows_anything(&self) -> bool {
         !self.denies() && self.capabilities != Capabilities::default()
     }
@@ -104,7 +102,8 @@ impl AclIndex {
 
     /// Grants must come in the order of their patterns.
     fn push(&mut self, grant: AclGrant) {
-        let (heads, text) = (&mut self.heads, &grant.pattern.head);
+        let heads = &mut self.heads;
+        let text = &grant.pattern.head;
         if heads.last().is_none_or(|head| head.text != *text) {
             let mut parent = heads.len().checked_sub(1);
             while let Some(head) = parent.and_then(|position| heads.get(position)) {
@@ -150,7 +149,7 @@ impl AclIndex {
         Some((literal_grant, other_spelling_grant))
     }
 
-    /// All grants that match the path as it is written, in Vault's order. One may come twice.
+    /// All grants that match the path as it is written, in Vault's order. A grant may appear twice.
     pub(super) fn matching_grants<'a>(
         &'a self,
         path: &str,
@@ -164,10 +163,10 @@ impl AclIndex {
             .chain(wildcards.flat_map(|path| self.wildcard_matches(path)))
     }
 
-    /// Whether something in the mount at this path (which ends with a slash) may be allowed.
+    /// Whether anything in the mount at this path, which ends with a slash, may be allowed.
     pub(super) fn can_see_mount(&self, mount_path: &str) -> bool {
         let is_below = |pattern: &AclPathPattern| {
-            // A `*` further up counts only if nothing more specific decides about the mount itself.
+            // A `*` above the mount counts only if no more specific rule decides about the mount itself.
             if pattern.is_exact() || pattern.is_prefix() {
                 pattern.head.starts_with(mount_path)
             } else {
@@ -196,9 +195,9 @@ impl AclIndex {
         self.heads.get(position.ok()?)?.exact.as_ref()
     }
 
-    /// In order of precedence.
+    /// The wildcard grants that match `path`, in order of precedence.
     fn wildcard_matches<'a>(&'a self, path: &str) -> impl Iterator<Item = &'a AclGrant> {
-        // The longest head that the path begins with is this one, or one that this one begins with: nothing else stands between them.
+        // The longest head that is a prefix of `path` is `nearest` or a prefix of `nearest`, because no other head sorts between them.
         let after = self
             .heads
             .partition_point(|head| head.text.as_str() <= path);
@@ -213,8 +212,7 @@ impl AclIndex {
             })
     }
 
-    /// Vault's choice, unless a more specific rule denies the folder's contents: Vault overlooks that rule whenever a wildcard matches
-    /// the folder without its slash.
+    /// The grant that Vault would choose, unless a more specific rule denies the folder's contents. Vault overlooks that rule whenever a wildcard matches the folder without its slash.
     fn grant_for_listing(&self, folder: &str) -> Option<&AclGrant> {
         let vault_choice = self.matching_grants(folder, Operation::List).next()?;
         let for_contents = self
@@ -226,8 +224,7 @@ impl AclIndex {
             .or(Some(vault_choice))
     }
 
-    /// The most specific grant that matches only another spelling of `path`, if it has precedence over `written`. Among equals a `deny`
-    /// wins, as it does among rules with the same path.
+    /// The most specific grant that matches only another spelling of `path`, if it has precedence over `literal_grant`. Among equals a `deny` wins, as it does among rules with the same path.
     fn grant_for_other_spelling(
         &self,
         path: &str,
@@ -248,8 +245,11 @@ impl AclIndex {
     }
 }
 
-/// A folder that is listed, without its slash.
+/// For a list operation, the folder's path without its trailing slash.
 fn listed_folder(path: &str, operation: Operation) -> Option<&str> {
-    path.strip_suffix('/')
-        .filter(|_| operation == Operation::List)
+    if operation == Operation::List {
+        path.strip_suffix('/')
+    } else {
+        None
+    }
 }

@@ -1,17 +1,16 @@
-//! Policies: what a token may do, as Vault has it.
+//! ACL policies, compatible with Vault's.
 //!
-//! In: the texts that operators write, and who the caller is. Out: an [`Acl`], which says for a path and an operation what is allowed.
+//! The input is the policy documents that operators write, and the caller's identity. The output is an [`Acl`], which decides what is allowed for a path and an operation.
 //!
 //! How a rule is chosen
-//! - Only the most specific path that matches counts, over all policies of a token. An exact one goes first; then the one whose first
-//!   `+` or `*` comes latest; then one without `*` at its end; then fewer `+`; then the longer one.
-//! - Rules with the very same path count together: their capabilities add up, and `deny` wins over all others.
-//! - What no rule matches is denied.
+//! - Only the most specific matching path counts, across all policies of a token. An exact path comes first; then the one whose first `+` or `*` comes latest; then one without a trailing `*`; then the one with fewer `+`; then the longer one.
+//! - Rules with identical paths are merged: their capabilities add up, and `deny` overrides all others.
+//! - A path that no rule matches is denied.
 //! - Listings, other spellings of a path, and endpoints that Vault lacks have further steps: see docs/concepts/policies.md.
 //!
 //! Invariants
-//! - Nothing that a policy says is passed over in silence: what would not be enforced is refused when the policy is written.
-//! - What is known of the caller never acts as a wildcard in a path.
+//! - No part of a policy is silently ignored: a setting that would not be enforced is rejected when the policy is written.
+//! - A value from the caller's identity never acts as a wildcard in a path.
 //! - Nothing is allowed that Vault denies. `api/tests/oracle` checks this.
 //!
 //! Source: Vault's documentation ("Policies"), and the responses of Vault 2.0.1.
@@ -43,19 +42,19 @@ pub use self::{
 #[allow(deprecated)]
 pub use crate::compat::policy::*;
 
-/// A policy that has been understood.
+/// A parsed policy.
 pub struct AclPolicy {
     name: String,
     text: String,
-    /// Whether what stands for `{{…}}` may hold slashes.
+    /// Whether the value of a `{{…}}` template may contain slashes.
     allows_slashes_in_templates: bool,
-    /// It cannot be enforced, so a token that has it may do nothing.
+    /// Whether the policy cannot be enforced, in which case a token that has it may do nothing.
     is_disabled: bool,
     rules: Vec<rules::PolicyRule>,
 }
 
 impl AclPolicy {
-    /// From HCL or JSON. The error says the line and what is wrong, and no more of the text than a name or a path.
+    /// Parses HCL or JSON. An error gives the line and the problem, and quotes at most a name or a path from the text.
     pub fn parse(name: &str, text: &str) -> Result<Self, PolicyError> {
         Ok(Self {
             name: name.to_owned(),
@@ -76,33 +75,33 @@ impl AclPolicy {
         }
     }
 
-    /// Lets what stands for `{{…}}` hold slashes: whoever chooses their own name then chooses how deep the path is.
+    /// Sets whether the value of a `{{…}}` template may contain slashes. If so, users who can choose their own name also choose the depth of the path.
     #[must_use]
     pub fn with_slashes(mut self, allow_slashes: bool) -> Self {
         self.allows_slashes_in_templates = allow_slashes;
         self
     }
 
-    /// Its name.
+    /// The name of the policy.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// As it was written.
+    /// The policy document, as it was written.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Whether it depends on who the caller is. Tokens with the same policies, none of them so, can share an [`Acl`].
+    /// Whether the rules depend on the caller's identity. Tokens with the same policies can share an [`Acl`] if none is templated.
     #[must_use]
     pub fn is_templated(&self) -> bool {
         self.rules.iter().any(|rule| rule.template.is_templated())
     }
 }
 
-/// The name only: texts are long.
+/// Prints only the name, because policy documents are long.
 impl fmt::Debug for AclPolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Policy({})", self.name)

@@ -6,7 +6,7 @@ use strongroom_kit::equivalent::UNNAMED;
 
 use super::PolicySubject;
 
-/// A path as it was written. What acts as a wildcard is settled before anything is put in for `{{…}}`.
+/// A rule's path as it was written. Wildcards are identified before any `{{…}}` template is expanded.
 #[derive(Debug)]
 pub(super) struct PathTemplate {
     pieces: Vec<PathTemplatePiece>,
@@ -18,11 +18,18 @@ enum PathTemplatePiece {
     Text(String),
     /// `+`: anything but a slash.
     SegmentWildcard,
-    /// What stands between `{{` and `}}`.
+    /// The selector between `{{` and `}}`.
     Placeholder(String),
 }
 
-/// Why a rule does not count for somebody.
+/// What follows a piece of literal text in a rule's path.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FollowedBy {
+    Placeholder,
+    EndOfPath,
+}
+
+/// Why a templated rule does not apply to a token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum RuleSkipReason {
     #[error("{{{{{0}}}}} has no value for this token")]
@@ -34,7 +41,7 @@ pub(super) enum RuleSkipReason {
 }
 
 impl PathTemplate {
-    /// The error is Vault's.
+    /// Parses a rule's path. The error messages are Vault's.
     pub(super) fn parse(path: &str) -> Result<Self, &'static str> {
         const UNBALANCED: &str =
             "failed to validate policy templating: unbalanced templating characters";
@@ -42,6 +49,7 @@ impl PathTemplate {
         if path.contains("+*") {
             return Err("invalid use of wildcards ('+*' is forbidden)");
         }
+
         let (path, glob) = match path.strip_suffix('*') {
             Some(path) => (path, true),
             None => (path, false),
@@ -50,6 +58,7 @@ impl PathTemplate {
             pieces: Vec::new(),
             glob,
         };
+
         let mut rest = path;
         while let Some((text, remainder)) = rest.split_once("{{") {
             let (selector, remainder) = remainder.split_once("}}").ok_or(UNBALANCED)?;
@@ -60,22 +69,24 @@ impl PathTemplate {
             if selector.starts_with("time.") {
                 return Err("time templates are not supported in paths");
             }
-            template.push_text(text, false);
+            template.push_text(text, FollowedBy::Placeholder);
             template
                 .pieces
                 .push(PathTemplatePiece::Placeholder(selector.to_owned()));
             rest = remainder;
         }
+
         if rest.contains("}}") {
             return Err(UNBALANCED);
         }
-        template.push_text(rest, true);
+        template.push_text(rest, FollowedBy::EndOfPath);
         Ok(template)
     }
 
-    /// Text up to a value, or up to the end.
-    fn push_text(&mut self, text: &str, is_last: bool) {
+    /// Adds text without placeholders. A `+` in it is a wildcard only if it is a whole segment.
+    fn push_text(&mut self, text: &str, followed_by: FollowedBy) {
         let is_first = self.pieces.is_empty();
+        let is_last = followed_by == FollowedBy::EndOfPath;
         let last = text.matches('/').count();
         let mut literal = String::new();
         for (index, segment) in text.split('/').enumerate() {
@@ -100,7 +111,7 @@ impl PathTemplate {
             .any(|piece| matches!(piece, PathTemplatePiece::Placeholder(_)))
     }
 
-    /// The path for `subject`. A `*` or `+` in a value is that character.
+    /// Expands the template for `subject`. A `*` or `+` in a value is a literal character.
     pub(super) fn fill(
         &self,
         subject: &PolicySubject,
@@ -115,7 +126,7 @@ impl PathTemplate {
         })
     }
 
-    /// The path that Vault uses for `subject`: a value may be empty or hold slashes, but no `*` or `+`.
+    /// Expands the template for `subject` as Vault does: a value may be empty or contain slashes, but not `*` or `+`.
     pub(super) fn fill_as_vault(
         &self,
         subject: &PolicySubject,
@@ -143,9 +154,15 @@ impl PathTemplate {
             }
         }
         parts.push(part);
-        // An empty value at the start leaves a leading slash, which means nothing.
-        if let Some(first) = parts.first_mut()
-            && matches!(self.pieces.as_slice(), [PathTemplatePiece::Text(text), PathTemplatePiece::Placeholder(_), ..] if text.is_empty())
+
+        // An empty value at the start leaves a leading slash, which is not significant.
+        let starts_with_placeholder = matches!(
+            self.pieces.as_slice(),
+            [PathTemplatePiece::Text(text), PathTemplatePiece::Placeholder(_), ..]
+                if text.is_empty()
+        );
+        if starts_with_placeholder
+            && let Some(first) = parts.first_mut()
             && first.starts_with('/')
         {
             first.remove(0);
@@ -154,19 +171,19 @@ impl PathTemplate {
     }
 }
 
-/// A path that can be compared with others. Their order is by head, and then, as the fields stand, by precedence: who comes first wins.
+/// A rule's path with its templates expanded. Patterns sort by head, then by precedence, highest first. The derived order depends on the order of the fields.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct AclPathPattern {
-    /// What comes before the first `+` or `*`: all of an exact path.
+    /// The text before the first `+` or `*`, which is all of an exact path.
     pub(super) head: String,
-    /// Whether anything may follow.
+    /// Whether the pattern ends with `*`.
     glob: bool,
     segment_wildcards: usize,
-    /// Without the `*`: its length, and the text itself.
+    /// The length and the text of the pattern, without the trailing `*`.
     text: Reverse<(usize, String)>,
-    /// What follows the head up to the first wildcard. Empty unless the head ends at a `+` that is no wildcard.
+    /// The text between the head and the first wildcard. Empty unless the head ends at a `+` that is not a wildcard.
     literal_after_head: String,
-    /// What follows each `+` wildcard, up to the next.
+    /// The text after each `+` wildcard, up to the next one.
     tail: Vec<String>,
 }
 
@@ -190,7 +207,11 @@ impl AclPathPattern {
         let mut head = parts.next().unwrap_or_default();
         // If any segment starts with `+`, Vault ranks the rule by its first `+`, whether that is a wildcard or not.
         let is_ranked_by_plus = parts.len() > 0 || text.contains("/+");
-        let plus = head.find('+').filter(|_| is_ranked_by_plus);
+        let plus = if is_ranked_by_plus {
+            head.find('+')
+        } else {
+            None
+        };
         let literal_after_head = plus.map(|index| head.split_off(index)).unwrap_or_default();
         Self {
             head,
@@ -206,7 +227,7 @@ impl AclPathPattern {
         self.is_all_head() && !self.glob
     }
 
-    /// Whether it is nothing but a head with a `*`.
+    /// Whether the pattern is just a head followed by `*`.
     pub(super) fn is_prefix(&self) -> bool {
         self.is_all_head() && self.glob
     }
@@ -232,22 +253,24 @@ impl AclPathPattern {
         self.matches_by(path, |rest, literal| rest.strip_prefix(literal))
     }
 
-    /// The path of an entry of `folder` that it matches, if there is one. Where it has a `*`, no longer pattern matches that entry.
+    /// The path of an entry of `folder` that the pattern matches, if there is one. If the pattern ends with `*`, no longer pattern matches that entry.
     pub(super) fn entry_in(&self, folder: &str) -> Option<String> {
         let Reverse((_, text)) = &self.text;
         let name = text.rsplit('/').next().filter(|name| !name.is_empty())?;
         let mut path = format!("{folder}{name}");
-        path.extend(self.glob.then_some(UNNAMED));
+        if self.glob {
+            path.push(UNNAMED);
+        }
         self.matches(&path).then_some(path)
     }
 
-    /// Whether it matches a path that begins with its head: `rest` is what follows that.
+    /// Whether the pattern matches a path that consists of its head followed by `rest`.
     pub(super) fn matches_after_head(&self, rest: &str) -> bool {
         let rest = self.rest_after_tail(rest, |rest, literal| rest.strip_prefix(literal));
         rest.is_some_and(|rest| self.glob || rest.is_empty())
     }
 
-    /// Whether it matches `path`, if `strip` removes a literal part of the pattern from the start of the path's rest.
+    /// Whether the pattern matches `path`, using `strip` to remove a literal part of the pattern from the start of the remaining path.
     pub(super) fn matches_by<'p>(
         &self,
         path: &'p str,
@@ -273,7 +296,7 @@ impl AclPathPattern {
         })
     }
 
-    /// Whether something in `folder` (which ends with a slash) can match, or the folder without its slash.
+    /// Whether the pattern can match a path in `folder`, which ends with a slash, or the folder without its slash.
     pub(super) fn can_match_under(&self, folder: &str) -> bool {
         let mut rest = folder;
         let first = [self.head.as_str(), &self.literal_after_head].concat();

@@ -1,4 +1,4 @@
-//! From a policy's text to its rules.
+//! Parses a policy document into its rules.
 
 use std::convert::identity;
 
@@ -16,14 +16,14 @@ use super::{
     pattern::PathTemplate,
 };
 
-/// Storage takes no more, as a rule.
+/// The size limit of a policy document. Storage normally accepts no larger values.
 const MAX_POLICY_BYTES: usize = 1024 * 1024;
 
-/// What a policy says of one path.
+/// One `path` block of a policy.
 #[derive(Debug)]
 pub(super) struct PolicyRule {
     pub(super) line: u32,
-    /// As it was written.
+    /// The path as it was written.
     pub(super) path: String,
     pub(super) template: PathTemplate,
     pub(super) capabilities: Capabilities,
@@ -42,19 +42,15 @@ pub(super) fn parse(text: &str) -> Result<Vec<PolicyRule>, PolicyError> {
     if let Some(item) = items.iter().find(is_unknown) {
         return Err(item.error(format!("invalid key {:?}", item.name)));
     }
+
     let is_json = text.trim_start().starts_with('{');
     let paths = hcl::labelled_blocks(&items, "path")?.into_iter();
     paths
         .map(|(path, settings)| {
-            parse_rule(path, settings, is_json).map_err(
-                |PolicyError {
-                     line,
-                     what: message,
-                 }| PolicyError {
-                    line,
-                    what: format!("path {:?}: {message}", path.name),
-                },
-            )
+            parse_rule(path, settings, is_json).map_err(|error| PolicyError {
+                line: error.line,
+                what: format!("path {:?}: {}", path.name, error.what),
+            })
         })
         .collect()
 }
@@ -93,7 +89,7 @@ fn parse_rule(
             }
             "min_wrapping_ttl" => conditions.min_wrapping_ttl = parse_seconds_rounded_up(setting)?,
             "max_wrapping_ttl" => conditions.max_wrapping_ttl = parse_seconds(setting)?,
-            // The latter narrows down a capability that gives nothing here.
+            // `subscribe_event_types` restricts `subscribe`, which grants nothing here.
             "comment" | "subscribe_event_types" => {}
             name @ ("control_group"
             | "expiration"
@@ -107,6 +103,7 @@ fn parse_rule(
             name => return Err(setting.error(format!("invalid key {name:?}"))),
         }
     }
+
     let RuleConstraints {
         min_wrapping_ttl: min_wrapping,
         max_wrapping_ttl: max_wrapping,
@@ -115,8 +112,10 @@ fn parse_rule(
     if max_wrapping > 0 && max_wrapping < min_wrapping {
         return Err(path.error("max_wrapping_ttl cannot be less than min_wrapping_ttl"));
     }
+
     if capabilities.contains(Capabilities::DENY) {
-        (capabilities, conditions) = (Capabilities::DENY, RuleConstraints::default());
+        capabilities = Capabilities::DENY;
+        conditions = RuleConstraints::default();
     }
     Ok(PolicyRule {
         line: path.line,
@@ -134,7 +133,7 @@ fn parse_capability(name: &str) -> Option<Capabilities> {
     Some(*capability)
 }
 
-/// Capabilities, in order of their names.
+/// The capabilities by name. Those that grant something are sorted by name.
 pub(super) const CAPABILITY_NAMES: [(&str, Capabilities); 11] = [
     ("create", Capabilities::CREATE),
     ("delete", Capabilities::DELETE),
@@ -142,7 +141,7 @@ pub(super) const CAPABILITY_NAMES: [(&str, Capabilities); 11] = [
     ("list", Capabilities::LIST),
     ("patch", Capabilities::PATCH),
     ("read", Capabilities::READ),
-    // OpenBao's, for listing folders in folders: nothing here needs it. So with the other two without rights, which are Vault's.
+    // These three grant nothing here. `scan` is OpenBao's, for recursive lists, and the other two are Vault's.
     ("scan", Capabilities(0)),
     ("recover", Capabilities(0)),
     ("subscribe", Capabilities(0)),
@@ -150,7 +149,7 @@ pub(super) const CAPABILITY_NAMES: [(&str, Capabilities); 11] = [
     ("update", Capabilities::UPDATE),
 ];
 
-/// `policy = "read"`, older than capabilities.
+/// Parses the legacy form `policy = "read"`, which predates `capabilities`.
 fn parse_policy_shorthand(setting: &HclItem) -> Result<Capabilities, PolicyError> {
     let read_capabilities = Capabilities::READ.union(Capabilities::LIST);
     let write_capabilities = read_capabilities

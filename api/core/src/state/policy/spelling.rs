@@ -6,7 +6,7 @@ use strongroom_kit::{Operation, case::loose_letters};
 
 use super::pattern::AclPathPattern;
 
-/// Below these paths of the built-in mounts, handlers ignore the case of names. An endpoint that starts to do so needs an entry.
+/// Below these paths of the built-in mounts, handlers ignore the case of names. Any new endpoint that does so needs an entry here.
 const CASE_INSENSITIVE_PREFIXES: [&str; 7] = [
     "identity/entity/name/",
     "identity/group/name/",
@@ -17,7 +17,7 @@ const CASE_INSENSITIVE_PREFIXES: [&str; 7] = [
     "sys/policy/",
 ];
 
-/// A request's path as a token's policies name it. Any string converts into one in the token's own namespace.
+/// A request's path in the form that a token's policies use. A string converts into a path in the token's own namespace.
 #[derive(Clone, Debug)]
 pub struct RequestPath<'p> {
     text: &'p str,
@@ -41,7 +41,7 @@ impl<'p> RequestPath<'p> {
     /// `path` begins with `namespace`, the path of a namespace relative to the token's.
     pub(crate) fn in_namespace(namespace: &str, path: &'p str) -> Self {
         let text = path.trim_start_matches('/');
-        // Not `strip_prefix`: comparing with an empty string is slow, as `Namespace::inside` says.
+        // Avoids `strip_prefix`, because comparing with an empty string is slow; see `Namespace::try_local_path`.
         let local = text.get(namespace.len()..).unwrap_or_default();
         Self { text, local }
     }
@@ -56,7 +56,7 @@ impl<'p> RequestPath<'p> {
         self.text
     }
 
-    /// Stands for all spellings of the path; `None` if there is only one.
+    /// A form that stands for all spellings of the path, or `None` if there is only one spelling.
     pub(super) fn folded(&self, operation: Operation) -> Option<CaseFoldedPath> {
         let names = case_insensitive_suffix(self.local);
         if names.is_empty() && (operation == Operation::List || !self.text.ends_with('/')) {
@@ -73,7 +73,7 @@ impl<'p> RequestPath<'p> {
 /// A path whose end is case-folded.
 pub(super) struct CaseFoldedPath {
     text: String,
-    /// Where that end begins.
+    /// The byte offset at which the case-folded part begins.
     folded_start: usize,
 }
 
@@ -95,8 +95,7 @@ impl CaseFoldedPath {
     }
 }
 
-/// The end of a path in which case may be ignored. Auth methods ignore it in the names of their roles, users and groups, so all that
-/// follows the first segment of the mount's path counts, and a new method is covered without an entry here.
+/// The suffix of a path in which handlers may ignore case. Auth methods ignore it in the names of their roles, users and groups. So everything after the first segment of the mount's path counts, and a new auth method is covered without an entry here.
 fn case_insensitive_suffix(local: &str) -> &str {
     let suffix = match local.split_once('/') {
         Some(("auth", rest)) => {

@@ -24,14 +24,14 @@ impl StoredRecord for StoredPolicy {
     const FOLDER: &str = "policy";
 }
 
-/// A policy's name in Vault's form.
+/// Normalizes a policy name as Vault does.
 #[must_use]
 pub fn clean_name(name: &str) -> String {
     name.trim_end_matches('/').fold_case()
 }
 
 impl StoredPolicy {
-    /// What there is without its having been written. Of these only `default` can be changed.
+    /// The built-in policy with this name, which exists without being stored. Only `default` can be changed.
     #[must_use]
     pub fn built_in(name: &str) -> Option<Self> {
         let text = match name {
@@ -62,12 +62,12 @@ impl StoredPolicy {
         })
     }
 
-    /// The one with this (clean) name, of `sys`.
+    /// Loads the stored or built-in policy with this normalized name. `store` must belong to a `sys/` mount.
     pub async fn load(store: &Transaction<'_>, name: &str) -> Result<Option<Self>, Failure> {
         Ok(store.get(name).await?.or_else(|| Self::built_in(name)))
     }
 
-    /// What it says.
+    /// Parses the policy document. A policy with a `disabled_reason` is not parsed, and denies everything.
     pub fn parse(&self, name: &str) -> Result<AclPolicy, PolicyError> {
         if !self.disabled_reason.is_empty() {
             return Ok(AclPolicy::disabled(name, &self.policy));
@@ -77,7 +77,7 @@ impl StoredPolicy {
     }
 }
 
-/// What every token may do unless somebody says otherwise: Vault's rules.
+/// The `default` policy until an operator changes it. The rules are Vault's.
 const DEFAULT_POLICY: &str = r#"
 # Look up, renew and revoke the calling token
 path "auth/token/lookup-self" {
@@ -147,7 +147,7 @@ path "identity/oidc/provider/+/authorize" {
 }
 "#;
 
-/// What a wrapping token may do.
+/// The policy of a response-wrapping token.
 const RESPONSE_WRAPPING_POLICY: &str = r#"
 path "cubbyhole/response" {
     capabilities = ["create", "read"]

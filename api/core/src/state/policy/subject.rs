@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 use strongroom_identity::{EntityAttributes, GroupAttributes, ResolvedIdentity};
 
-/// Whoever a token belongs to. The default is nobody.
+/// The entity and groups of a token. The default is a token without an entity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PolicySubject {
-    /// `identity.entity.…`
+    /// The source of `identity.entity.…` values.
     pub entity: Option<EntityAttributes>,
-    /// `identity.groups.…`: all that the entity is in, directly or through others.
+    /// The source of `identity.groups.…` values: all groups that the entity belongs to, directly or indirectly.
     pub groups: Vec<GroupAttributes>,
 }
 
@@ -23,7 +23,7 @@ impl From<ResolvedIdentity> for PolicySubject {
 }
 
 impl PolicySubject {
-    /// `template` with everything between braces replaced; `None`: something of it is not known.
+    /// Expands every `{{…}}` in `template`. Returns `None` if one has no value.
     pub(crate) fn fill(&self, template: &str) -> Option<String> {
         let mut parts = template.split("{{");
         let mut filled = parts.next()?.to_owned();
@@ -35,14 +35,13 @@ impl PolicySubject {
         Some(filled)
     }
 
-    /// What `selector` (the text between the braces) stands for. Something empty is nothing: it would make a path shorter than its
-    /// author thought.
+    /// The value of `selector`, the text between the braces. An empty value counts as missing, because it would make a path shorter than its author intended.
     pub(super) fn value(&self, selector: &str) -> Option<&str> {
         self.value_or_empty(selector)
             .filter(|value| !value.is_empty())
     }
 
-    /// What `selector` stands for, even if that is empty.
+    /// The value of `selector`, even if it is empty.
     pub(super) fn value_or_empty(&self, selector: &str) -> Option<&str> {
         let value = match selector.strip_prefix("identity.entity.") {
             Some(field) => entity_field(self.entity.as_ref()?, field),
@@ -75,7 +74,7 @@ fn entity_field<'e>(entity: &'e EntityAttributes, field: &str) -> Option<&'e Str
     }
 }
 
-/// `ids.ID.name`, `names.NAME.id` and the like.
+/// Resolves selectors such as `ids.ID.name` and `names.NAME.id`.
 fn group_field<'g>(groups: &'g [GroupAttributes], selector: &str) -> Option<&'g String> {
     let (lookup_by, selector) = selector.split_once('.')?;
     let (id_or_name, field) = selector.split_once('.')?;

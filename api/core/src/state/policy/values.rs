@@ -1,13 +1,12 @@
 //! Compares a parameter's value with the values that a rule allows or denies.
 //!
-//! A rule does not know the parameter's type, and handlers accept one value in several forms (`strongroom_kit::fields`). So a value is
-//! allowed only if every way to read it is allowed, and denied if any way to read it is denied.
+//! A rule does not know the parameter's type, and handlers accept one value in several forms (`strongroom_kit::fields`). So a value is allowed only if every interpretation of it is allowed, and denied if any interpretation is denied.
 
 use serde_json::Value;
 use strongroom_kit::{case::loose_letters, duration, fields::parse_bool};
 use zeroize::Zeroizing;
 
-/// Whether `value` is among `allowed`, or is a list (an array, or a string with commas) of which every item is.
+/// Whether `value` is in `allowed`, or is a list (an array or a comma-separated string) whose items all are.
 pub(super) fn is_allowed(allowed: &[Value], value: &Value) -> bool {
     match value {
         Value::String(text) => is_allowed_text(allowed, text),
@@ -41,7 +40,7 @@ pub(super) fn is_listed(allowed: &[Value], value: &Value) -> bool {
     })
 }
 
-/// In Vault a rule's number, or object within an object, equals nothing that a request holds.
+/// In Vault, a number or a nested object in a rule never equals a value in a request.
 fn is_comparable(value: &Value) -> bool {
     match value {
         Value::Number(_) => false,
@@ -51,7 +50,7 @@ fn is_comparable(value: &Value) -> bool {
     }
 }
 
-/// Whether `value` is or holds `denied` in any form. If that is a list or an object: whether it holds all of its items.
+/// Whether `value` equals or contains `denied` in any form. If `denied` is a list or an object, `value` must contain all of its items.
 pub(super) fn is_denied(denied: &Value, value: &Value) -> bool {
     // Handlers read `null` as `false`, 0 or an empty string.
     if value.is_null() && is_denied(denied, &Value::from("")) {
@@ -72,7 +71,7 @@ pub(super) fn is_denied(denied: &Value, value: &Value) -> bool {
     }
 }
 
-/// Whether handlers take it for no value or for an empty one.
+/// Whether handlers treat `value` as missing or empty.
 pub(super) fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -102,7 +101,8 @@ fn contains_text(value: &Value, pattern: &str) -> bool {
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => scalar_text(value)
             .is_some_and(|text| {
-                let (folded_pattern, folded_text) = (fold_case(pattern), fold_case(&text));
+                let folded_pattern = fold_case(pattern);
+                let folded_text = fold_case(&text);
                 matches_glob(&folded_pattern, &folded_text)
                     || split_items(&folded_text).any(|item| matches_glob(&folded_pattern, item))
                     || is_same_scalar(pattern, text.trim())
@@ -152,7 +152,7 @@ fn fold_case(text: &str) -> Zeroizing<String> {
     folded
 }
 
-/// A pattern may begin or end with `*`. As in Vault, a lone `*` is that character.
+/// A pattern may begin or end with `*`. As in Vault, a lone `*` is a literal character.
 fn matches_glob(pattern: &str, text: &str) -> bool {
     if pattern.len() < 2 {
         return pattern == text;

@@ -1,16 +1,12 @@
 //! Re-encrypts everything that old keys protect, so that they can be retired.
 //!
-//! The leader walks over all stored keys, in their order, a bounded number at a time. What is encrypted by other keys than those in use it
-//! encrypts by these, in the same layers; how far it is, is written down in the same command. A leader that dies in between
-//! leaves the rest to the next.
+//! The leader scans all stored keys in order, a bounded number at a time. It re-encrypts each value that is not under the keys in use, in the same layers, and stores its progress in the same command. If the leader fails, the next one continues.
 //!
 //! Invariants
-//! - A value is replaced only if it is still the one that was read: no concurrent write is lost.
-//! - Whatever was written since the keys were replaced is encrypted by them ([`KeysInUse::since`]), so one walk that finds everything
-//!   readable proves that old keys protect nothing any more. That holds for what an earlier walk writes, too. Still the walk opens every
-//!   value, however young: a key that is forgotten too early is gone for good.
-//! - A value that not all seals have wrapped comes with a note, in the same command. A walk that began before the last note is followed by another.
-//! - What cannot be read is counted, named and left as it is; then no key is forgotten. When that changes, another walk follows.
+//! - A value is replaced only if it is unchanged since it was read, so no concurrent write is lost.
+//! - Everything written since the keys were replaced is encrypted with the new keys ([`KeysInUse::since`]), including the writes of an earlier rewrap. So one rewrap that can read everything proves that the old keys protect nothing any more. It still decrypts every value, however recent, because a key that is deleted too early is lost forever.
+//! - A value that not all seals have wrapped is committed together with a marker. A rewrap that began before the last marker is followed by another.
+//! - An unreadable value is counted, recorded by name and left unchanged, and no key is deleted. When such a value changes, another rewrap follows.
 
 pub(crate) mod unreadable;
 
@@ -25,40 +21,40 @@ use crate::{
     storage::{Batch, Layer, PARTLY_WRAPPED, ReencryptOutcome, Storage, StorageError},
 };
 
-/// Where the state of the walk is kept.
+/// The storage path of [`RewrapProgress`].
 pub(crate) const PATH: &str = "sys/rewrap";
 
-/// How far the walk is.
+/// The stored progress of a rewrap.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RewrapProgress {
-    /// By which keys values are encrypted.
+    /// The target barrier key term. This and the next three fields are the [`KeysInUse`] of the rewrap.
     pub(crate) term: u32,
     pub(crate) seal_key: u32,
     pub(crate) since: u64,
     pub(crate) restores: u64,
-    /// Log index of the last write that not all seals had wrapped, when it began; 0: none.
+    /// The log index of the last partly wrapped write when the rewrap began, or 0 for none.
     pub(crate) partial: u64,
-    /// Base64 of the last stored key that was looked at.
+    /// The last stored key that was processed, in base64.
     pub(crate) after: String,
-    /// All keys have been looked at.
+    /// Whether all stored keys have been processed.
     pub done: bool,
-    /// When it began, and ended, milliseconds since the Unix epoch.
+    /// When the rewrap began, in milliseconds since the Unix epoch.
     pub began_ms: u64,
-    /// See `began_ms`; 0: it has not.
+    /// When the rewrap finished, in milliseconds since the Unix epoch, or 0 if it has not.
     pub ended_ms: u64,
-    /// Values that were looked at.
+    /// The number of values that were processed.
     pub processed: u64,
-    /// Values that were encrypted anew.
+    /// The number of values that were re-encrypted.
     pub succeeded: u64,
-    /// Values that cannot be read, and are as they were.
+    /// The number of unreadable values, which were left unchanged.
     pub failed: u64,
-    /// How many values each version of the HSM key wraps, of those that were looked at.
+    /// The number of processed values that each seal key version wraps.
     pub wrapped: BTreeMap<u32, u64>,
-    /// Those of `failed` that `wrapped` takes into account. Needs [`Feature::SealKeyTracking`].
+    /// How many of the `failed` values are accounted for in `wrapped`. Needs [`Feature::SealKeyTracking`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) failed_counted: Option<u64>,
-    /// It ran on a DR secondary, where replicated values keep their barrier key. Needs [`Feature::Replication`].
+    /// Whether the rewrap ran on a DR secondary, where replicated values keep their barrier key. Needs [`Feature::Replication`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) kept_terms: bool,
 }
@@ -76,7 +72,7 @@ impl RewrapProgress {
         }
     }
 
-    /// What is stored, and what to expect of it when it is written again.
+    /// Returns the stored progress, and the precondition for replacing it.
     pub(crate) async fn load(
         storage: &Storage,
     ) -> Result<(Option<Self>, Precondition), StorageError> {
@@ -86,13 +82,13 @@ impl RewrapProgress {
         let progress = strongroom_kit::record::decode(&stored.value);
         let mut progress: Self = progress.map_err(|_| StorageError::Malformed("rewrap"))?;
         if progress.kept_terms && !storage.barrier().dr_role().is_secondary() {
-            // Such as in a restored snapshot of a secondary: the walk proves nothing about barrier keys.
+            // For example in a restored snapshot of a secondary. Such a rewrap proves nothing about barrier keys.
             progress.term = 0;
         }
         Ok((Some(progress), Precondition::ModIndex(stored.mod_index)))
     }
 
-    /// Whether it is about these keys.
+    /// Whether this rewrap targets `keys`.
     pub(crate) fn is_for(&self, keys: &KeysInUse) -> bool {
         (self.term, self.seal_key, self.restores) == (keys.term, keys.seal_key, keys.restores)
     }
@@ -113,7 +109,7 @@ impl RewrapProgress {
         }
     }
 
-    /// Counts and names the value under `key`, unless `error` may pass.
+    /// Counts and records the unreadable value under `key`. Returns `error` instead if it may be transient.
     pub(crate) async fn count_failure(
         &mut self,
         storage: &Storage,
@@ -148,27 +144,27 @@ impl RewrapProgress {
     }
 }
 
-/// What is to be done about values under old keys.
+/// The status of the re-encryption of values under old keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RewrapStatus {
-    /// The last walk, or the one in progress; `None`: there never was a second key.
+    /// The current or last rewrap. `None` if there never was a second key.
     pub progress: Option<RewrapProgress>,
-    /// Whether a walk is in progress or about to begin.
+    /// Whether a rewrap is in progress or about to begin.
     pub is_running: bool,
     /// Whether the keys in use protect everything that is stored.
     pub is_complete: bool,
 }
 
-/// How it stands.
+/// Returns the status of the rewrap.
 ///
 /// # Errors
-/// As any read.
+/// Fails if storage cannot be read.
 pub async fn status(storage: &Storage) -> Result<RewrapStatus, StorageError> {
     let keys = storage.barrier().keys_in_use();
     let (progress, _) = RewrapProgress::load(storage).await?;
     let partial_wrap_index = last_partial_wrap_index(storage).await?;
     let (is_running, is_complete) = match &progress {
-        // Both are the first.
+        // No rewrap is needed while the first barrier key and the first seal key are in use.
         None => (
             keys.term > 1 || keys.seal_key > 1 || partial_wrap_index > 0,
             keys.term <= 1 && keys.seal_key <= 1 && partial_wrap_index == 0,
@@ -189,17 +185,17 @@ pub async fn status(storage: &Storage) -> Result<RewrapStatus, StorageError> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ValueCounts {
-    /// The keys that were in use when the counts were read. They are void once another seal key is, or after a restore.
+    /// The keys that were in use when the counts were read. A new seal key or a restore invalidates the counts.
     pub keys: KeysInUse,
-    /// Log index from which on the counts of older versions hold.
+    /// The log index from which the counts of older versions are valid.
     pub since: u64,
-    /// Values that the last walk could not re-encrypt, if it is over.
+    /// The number of values that the last rewrap could not re-encrypt, if it has finished.
     pub unreadable: u64,
     by_version: Option<BTreeMap<u32, u64>>,
 }
 
 impl ValueCounts {
-    /// `None`: unknown. The count of an older version never grows; that of the active one is as of the last walk.
+    /// The number of values that `version` wraps, or `None` if unknown. The count of an older version never grows. That of the active version is as of the last rewrap.
     #[must_use]
     pub fn of_version(&self, version: u32) -> Option<u64> {
         // Prepared, or cancelled before it was ever active.
@@ -211,10 +207,10 @@ impl ValueCounts {
     }
 }
 
-/// The counts of the last walk, if it is over and was made for the keys and data that there are now.
+/// The counts of the last rewrap, if it has finished and covers the current keys and data.
 ///
 /// # Errors
-/// As any read.
+/// Fails if storage cannot be read.
 pub async fn value_counts(storage: &Storage) -> Result<ValueCounts, StorageError> {
     let keys = storage.barrier().keys_in_use();
     let (progress, _) = RewrapProgress::load(storage).await?;
@@ -230,7 +226,7 @@ pub async fn value_counts(storage: &Storage) -> Result<ValueCounts, StorageError
     })
 }
 
-/// Log index of the last write that not all seals have wrapped; 0: none.
+/// The log index of the last write that not all seals have wrapped, or 0 for none.
 pub(crate) async fn last_partial_wrap_index(storage: &Storage) -> Result<u64, StorageError> {
     let index = storage
         .mod_index(&storage.stored_key(PARTLY_WRAPPED)?)
@@ -238,7 +234,7 @@ pub(crate) async fn last_partial_wrap_index(storage: &Storage) -> Result<u64, St
     Ok(index.unwrap_or_default())
 }
 
-/// Has everything looked at once more; `None`: that is being done. The batch is to be committed.
+/// Builds the batch that starts a new rewrap, for the caller to commit. Returns `None` if one is already running.
 pub(crate) async fn begin(storage: &Storage, now_ms: u64) -> Result<Option<Batch>, StorageError> {
     if status(storage).await?.is_running {
         return Ok(None);

@@ -1,7 +1,6 @@
-//! The values that a rewrap could not re-encrypt, by name.
+//! The records of the values that a rewrap could not re-encrypt.
 //!
-//! Each has a row of its own, so that no command grows with their number. A later rewrap overwrites the rows; those that it does not
-//! reach stay, and are told apart by the start time.
+//! Each has its own row, so that no command grows with their number. A later rewrap overwrites the rows. Leftover rows are recognized by their start time.
 
 use std::time::Instant;
 
@@ -15,21 +14,21 @@ use crate::{
 };
 
 const FOLDER: &str = "sys/rewrap-unreadable";
-/// Values that are named; further ones are only counted.
+/// The maximum number of values that are recorded. Further ones are only counted.
 const MAX_RECORDED: u64 = 100;
 
-/// A value that stays as it is.
+/// A value that a rewrap could not re-encrypt and left unchanged.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RewrapFailure {
-    /// When the rewrap that found it began.
+    /// The start time of the rewrap that found the value.
     began_ms: u64,
-    /// Base64 of its stored key.
+    /// The value's stored key, in base64.
     pub(crate) key: String,
-    /// Log index of its last write.
+    /// The log index of the value's last write.
     mod_index: u64,
-    /// `None`: the name is damaged too.
+    /// The value's path, or `None` if its name is damaged too.
     pub(crate) path: Option<String>,
-    /// Version of the seal key that wraps it.
+    /// The version of the seal key that wraps the value.
     pub(crate) seal_key: Option<u32>,
     /// Whether the leader did not have that key.
     lacks_key: bool,
@@ -37,7 +36,7 @@ pub(crate) struct RewrapFailure {
 }
 
 impl RewrapFailure {
-    /// Describes the value under `key`, for which re-encryption ended in `error`. `None`: it was deleted meanwhile.
+    /// Describes the value under `key`, whose re-encryption failed with `error`. Returns `None` if it has since been deleted.
     ///
     /// # Errors
     /// `error` itself, if another attempt may succeed.
@@ -58,6 +57,7 @@ impl RewrapFailure {
         if !is_permanent && !is_hsm_unavailable {
             return Err(error);
         }
+
         let Some(header) = storage.value_info(key).await? else {
             return Ok(None);
         };
@@ -79,7 +79,7 @@ impl RewrapFailure {
         }))
     }
 
-    /// Stores it as the next failure of `progress`. A step that is repeated writes the same row again.
+    /// Stores this as the next failure of `progress`. A retried step overwrites the same row.
     pub(crate) async fn record(
         mut self,
         storage: &Storage,
@@ -98,12 +98,13 @@ impl RewrapFailure {
         Ok(())
     }
 
-    /// The batch that deletes the value; `None`: it may be readable by now.
+    /// Builds the batch that deletes the value. Returns `None` if the value may have become readable.
     pub(crate) async fn to_delete_batch(
         &self,
         storage: &Storage,
     ) -> Result<Option<Batch>, StorageError> {
-        let (key, keys_in_use) = (self.stored_key()?, storage.barrier().keys_in_use());
+        let key = self.stored_key()?;
+        let keys_in_use = storage.barrier().keys_in_use();
         if self.has_changed(storage).await? || storage.reencrypt(&key, &keys_in_use).await.is_ok() {
             return Ok(None);
         }
@@ -118,7 +119,7 @@ impl RewrapFailure {
         key.map_err(|_| StorageError::Malformed("rewrap"))
     }
 
-    /// Whether the value was deleted or overwritten since, or its key is back.
+    /// Whether the value has since been deleted or overwritten, or its missing seal key has become available.
     async fn has_changed(&self, storage: &Storage) -> Result<bool, StorageError> {
         let header = storage.value_info(&self.stored_key()?).await?;
         Ok(header.is_none_or(|header| {
@@ -131,7 +132,7 @@ fn record_path(number: u64) -> String {
     format!("{FOLDER}/{number}")
 }
 
-/// The first failures of `progress`. Version 0.1.0 records none.
+/// The recorded failures of `progress`, at most [`MAX_RECORDED`]. Version 0.1.0 records none.
 pub(crate) async fn list_recorded(
     storage: &Storage,
     progress: &RewrapProgress,
@@ -149,7 +150,7 @@ pub(crate) async fn list_recorded(
     Ok(failures)
 }
 
-/// Whether another rewrap would come to another result than `progress`, which is done.
+/// Whether another rewrap could have a different result than the finished `progress`.
 pub(crate) async fn is_worth_retrying(
     storage: &Storage,
     progress: &RewrapProgress,

@@ -1,11 +1,11 @@
-//! The seal report: which layer and key protect every stored value, and where that is less than it should be.
+//! The seal report: which layer and key protect every stored value, and where protection is missing.
 //!
-//! In: the mount table, the headers of stored values, the seal keys. Out: the report, in pages whose lists are concatenated.
+//! It is built from the mount table, the headers of stored values and the seal keys. It is returned in pages, whose lists the client concatenates.
 //!
 //! Invariants
 //! - No secret is decrypted, and no name below a mount is reported.
 //! - A mount is in exactly one page, with its complete counts.
-//! - What a value should have follows from its path and its mount's settings, never from its header or from `disable_sealwrap`.
+//! - A value's required layer follows from its path and its mount's settings, never from its header or from `disable_sealwrap`.
 
 mod protection;
 mod scan;
@@ -34,7 +34,7 @@ use crate::{
 
 /// The folder of the mount table and other settings that belong to no mount.
 const CORE_FOLDER: &str = "core";
-/// The contents of a cubbyhole that its token has not written.
+/// Describes the values in a cubbyhole that its token has not written itself.
 const WRAPPED_RESPONSES: &str = "wrapped responses";
 /// Bounds the size of a response.
 const MOUNTS_PER_PAGE: usize = 500;
@@ -103,7 +103,7 @@ struct AlgorithmReport {
 
 /// What a page has counted: the finished folders, and where to continue.
 pub(crate) struct SealReportCounts<'t> {
-    /// Without a mount: [`CORE_FOLDER`] or [`STORED_RESPONSES_FOLDER`].
+    /// The counts of each finished folder. The mount is `None` for [`CORE_FOLDER`] and [`STORED_RESPONSES_FOLDER`].
     finished: Vec<(Option<&'t Mount>, HeaderCounts)>,
     next: Option<SealReportPosition>,
     default_mode: SealWrapMode,
@@ -115,7 +115,7 @@ impl SealReportCounts<'_> {
     }
 }
 
-/// Counts from `from` on, in the order of the folders, which a remount does not change.
+/// Counts the values for one page, beginning at `start`. Goes in the order of the storage folders, which a remount does not change.
 pub(crate) async fn count_page<'t>(
     storage: &Storage,
     table: &'t MountTable,
@@ -128,30 +128,34 @@ pub(crate) async fn count_page<'t>(
         (STORED_RESPONSES_FOLDER.to_owned(), None),
     ]);
     for mount in table.mounts.values() {
-        // The token store shares the folder of `sys/`; its own has nothing.
+        // The token store shares the folder of `sys/`, so it is listed under an empty folder of its own.
         let folder = match mount.kind.as_str() {
             "token" => format!("logical/{}", mount.uuid),
             _ => mount.folder(),
         };
         folders.insert(folder, Some(&**mount));
     }
-    let (mut finished, mut next) = (Vec::new(), None);
+
+    let mut finished = Vec::new();
+    let mut next = None;
     for (folder, mount) in folders.split_off(&start.folder) {
-        let mut position = match folder == start.folder {
-            true => std::mem::take(&mut start),
-            false => SealReportPosition::start_of(folder),
+        let mut position = if folder == start.folder {
+            std::mem::take(&mut start)
+        } else {
+            SealReportPosition::start_of(folder)
         };
         let has_room = finished.is_empty() || (finished.len() < MOUNTS_PER_PAGE && budget.spend());
-        if !has_room
-            || !position
+        let is_folder_finished = has_room
+            && position
                 .count_folder(storage, table, mount, parse_header, &mut budget)
-                .await?
-        {
+                .await?;
+        if !is_folder_finished {
             next = Some(position);
             break;
         }
         finished.push((mount, position.counts));
     }
+
     Ok(SealReportCounts {
         finished,
         next,
@@ -160,7 +164,7 @@ pub(crate) async fn count_page<'t>(
 }
 
 impl SealReportPage {
-    /// `seals` must be newer than `counted`, so that it has every key that a value names.
+    /// Builds a page. `seals` must have been read after `counts`, so that it has every key that a value refers to.
     pub(crate) fn from_counts(
         storage: &Storage,
         table: &MountTable,
@@ -176,12 +180,14 @@ impl SealReportPage {
             keys: &seals.keys,
             findings: Vec::new(),
         };
+
         if counts.is_last() {
             page.add_core_keys(&mut checker, seals);
             page.keys.clone_from(&seals.keys);
             page.algorithms = algorithms_outside_module(table, &seals.keys);
             page.notes = notes(seals);
         }
+
         for (mount, tally) in counts.finished {
             let required = mount.map(|mount| required_layer(mount, counts.default_mode));
             page.add_folder(
@@ -191,6 +197,7 @@ impl SealReportPage {
                 tally,
             );
         }
+
         page.mounts
             .sort_by(|left, right| left.path.cmp(&right.path));
         page.findings = checker.findings;
@@ -205,6 +212,7 @@ impl SealReportPage {
         let root_key = report_parameter("root_key", "root key", seals.root_key);
         let recovery_key = report_parameter("recovery_key", "recovery key", seals.recovery_key);
         let keyring = report_parameter("keyring", "keyring", seals.keyring);
+
         let keyring_parameters = [
             ("barrier_keys", "barrier keys (in the keyring)"),
             ("name_key", "name key (in the keyring)"),
@@ -260,19 +268,23 @@ impl SealReportPage {
                     continue;
                 }
             };
+
             let (subject, contents) = match (class, mount) {
                 (Some(class), _) => (class, contents),
                 (None, Some(mount)) => (mount.path.as_str(), contents),
                 (None, None) => ("settings", "mount table and cluster settings"),
             };
             let group = checker.check_group(subject, contents, required, (header, values));
-            match class.or(mount.is_none().then_some("settings")) {
-                Some(class) => self
-                    .parameters
-                    .push(SecurityParameterReport { class, group }),
-                None => groups.push(group),
+            match (class, mount) {
+                (None, Some(_)) => groups.push(group),
+                (class, _) => {
+                    let class = class.unwrap_or("settings");
+                    self.parameters
+                        .push(SecurityParameterReport { class, group });
+                }
             }
         }
+
         let Some(mount) = mount else { return };
         checker.findings.extend(mount_finding(mount, required));
         self.mounts.push(MountReport {
@@ -280,7 +292,11 @@ impl SealReportPage {
             namespace: mount.namespace.path().to_owned(),
             kind: mount.kind.clone(),
             required_layer: layer_name(required),
-            state: (mount.tainted.then_some("removing")).or(mount.seal_wrap_state()),
+            state: if mount.tainted {
+                Some("removing")
+            } else {
+                mount.seal_wrap_state()
+            },
             groups,
         });
     }
@@ -314,7 +330,8 @@ fn mount_finding(mount: &Mount, required: Layer) -> Option<SealReportFinding> {
     let (code, message) = match mount.seal_wrap_state() {
         _ if !mount.is_supported() => (
             "unsupported_mount",
-            "a newer version created or changed the mount, so this node cannot tell which values need seal wrap",
+            "a newer version created or changed the mount, \
+             so this node cannot tell which values need seal wrap",
         ),
         _ if required == Layer::Barrier || mount.tainted => return None,
         Some("disabled") => (
@@ -360,7 +377,8 @@ fn notes(seals: &SealInventory) -> Vec<String> {
         let attributes = key.attributes.unwrap_or_default();
         if !key.in_hsm && key.state == "active" {
             notes.insert(format!(
-                "The seal `{seal}` has no HSM connection (PKCS#11): its seal key is in the memory of every unsealed node, and all of its layers are encrypted in software."
+                "The seal `{seal}` has no HSM connection (PKCS#11): its seal key is in the memory \
+                 of every unsealed node, and all of its layers are encrypted in software."
             ));
         }
         if !key.in_hsm && !key.id.is_empty() && key.id != *label {
@@ -371,7 +389,8 @@ fn notes(seals: &SealInventory) -> Vec<String> {
         }
         if attributes.sensitive == Some(false) || attributes.extractable == Some(true) {
             notes.insert(format!(
-                "The key `{label}` of the seal `{seal}` can leave the HSM: it is extractable or not sensitive."
+                "The key `{label}` of the seal `{seal}` can leave the HSM: \
+                 it is extractable or not sensitive."
             ));
         }
         if let Some(error) = &key.error {
@@ -380,12 +399,14 @@ fn notes(seals: &SealInventory) -> Vec<String> {
             ));
         }
     }
+
     if [seals.root_key, seals.keyring]
         .iter()
         .any(|header| header.outer == OuterEncryption::EnvelopeOnly)
     {
         notes.insert(
-            "The seal key encrypts only a data key for a parameter that is longer than 8 KiB, and for every parameter if it is an RSA key."
+            "The seal key encrypts only a data key for a parameter that is longer than 8 KiB, \
+             and for every parameter if it is an RSA key."
                 .to_owned(),
         );
     }

@@ -1,4 +1,4 @@
-//! Describes the protection of values with the same header, and decides whether it is what they should have.
+//! Describes the protection of values with the same header, and checks it against their required layer.
 
 use std::collections::BTreeSet;
 
@@ -60,6 +60,12 @@ pub(crate) struct SealReportFinding {
     pub(super) message: String,
 }
 
+/// The code of a finding, and the reason that goes into its message.
+struct ProtectionProblem {
+    code: &'static str,
+    reason: String,
+}
+
 pub(super) fn layer_name(layer: Layer) -> &'static str {
     match layer {
         Layer::Barrier => "barrier",
@@ -104,14 +110,21 @@ impl ProtectionChecker<'_> {
             (Layer::HsmSealed, OuterEncryption::EnvelopeOnly) => Layer::SealWrapped,
             _ => required,
         };
-        let wrapping_keys = self.keys_of_version(header.version).zip(0..u8::BITS);
-        let wrapping_keys = wrapping_keys.filter(|(_, bit)| header.parts >> bit & 1 == 1);
-        let wrapping_keys: Vec<_> = wrapping_keys.map(|(key, _)| key).collect();
-        let mechanisms = wrapping_keys.iter().map(|key| match key.in_hsm {
-            true => key.mechanism.to_owned(),
-            false => format!("{} in memory", key.mechanism),
+
+        let keys_with_bits = self.keys_of_version(header.version).zip(0..u8::BITS);
+        let wrapping_keys: Vec<_> = keys_with_bits
+            .filter(|(_, bit)| header.parts >> bit & 1 == 1)
+            .map(|(key, _)| key)
+            .collect();
+        let mechanisms = wrapping_keys.iter().map(|key| {
+            if key.in_hsm {
+                key.mechanism.to_owned()
+            } else {
+                format!("{} in memory", key.mechanism)
+            }
         });
         let mechanisms = Vec::from_iter(mechanisms.collect::<BTreeSet<_>>()).join(" and ");
+
         let problem = self.find_problem(required, header, &wrapping_keys);
         let group = ProtectionGroup {
             contents,
@@ -138,17 +151,19 @@ impl ProtectionChecker<'_> {
             barrier_key_term: (header.outer == OuterEncryption::Barrier).then_some(header.version),
             ok: problem.is_none(),
         };
-        self.findings
-            .extend(problem.map(|(code, reason)| SealReportFinding {
+
+        if let Some(ProtectionProblem { code, reason }) = problem {
+            self.findings.push(SealReportFinding {
                 code,
                 subject: subject.to_owned(),
                 values: Some(values),
                 message: format!("{contents}: {reason}"),
-            }));
+            });
+        }
         group
     }
 
-    /// A group that is never a finding: nothing records which layer its values should have, and no rewrap renews their keys.
+    /// Describes a group that never causes a finding: nothing records which layer its values should have, and no rewrap re-encrypts them.
     pub(super) fn describe_group(
         &self,
         contents: &'static str,
@@ -177,30 +192,38 @@ impl ProtectionChecker<'_> {
             .filter(move |key| key.version == version)
     }
 
-    /// The code and the text of a finding.
+    /// The first way in which values with `header` fall short of the `required` protection.
     fn find_problem(
         &self,
         required: Layer,
         header: ValueHeader,
         wrapping_keys: &[&ReportedKey],
-    ) -> Option<(&'static str, String)> {
+    ) -> Option<ProtectionProblem> {
         let ValueHeader { outer, version, .. } = header;
         if outer == OuterEncryption::Unrecognized {
-            let reason = "damaged, or written by a newer version";
-            return Some(("unrecognized", reason.to_owned()));
+            return Some(ProtectionProblem {
+                code: "unrecognized",
+                reason: "damaged, or written by a newer version".to_owned(),
+            });
         }
         if !meets_required_layer(outer, required) {
-            let (actual, required) = (outer_name(outer), layer_name(required));
-            let reason = format!("the layer is `{actual}` and should be `{required}`");
-            return Some(("missing_layer", reason));
+            let actual = outer_name(outer);
+            let required = layer_name(required);
+            return Some(ProtectionProblem {
+                code: "missing_layer",
+                reason: format!("the layer is `{actual}` and should be `{required}`"),
+            });
         }
         if outer == OuterEncryption::Barrier {
             return None;
         }
         if self.keys_of_version(version).next().is_none() {
-            let reason = format!("wrapped by seal key version {version}, which is not on record");
-            return Some(("unknown_key", reason));
+            return Some(ProtectionProblem {
+                code: "unknown_key",
+                reason: format!("wrapped by seal key version {version}, which is not on record"),
+            });
         }
+
         let is_missing = |active: &&ReportedKey| {
             let is_same_seal = |key: &&ReportedKey| {
                 (key.seal == active.seal && key.seal_type == active.seal_type)
@@ -210,8 +233,13 @@ impl ProtectionChecker<'_> {
         };
         let missing = self.encryption_keys().filter(is_missing);
         let missing: Vec<_> = missing.map(|key| format!("`{}`", key.seal)).collect();
-        let reason = format!("not wrapped by the seal {}", missing.join(" or "));
-        (!missing.is_empty()).then_some(("missing_seal", reason))
+        if missing.is_empty() {
+            return None;
+        }
+        Some(ProtectionProblem {
+            code: "missing_seal",
+            reason: format!("not wrapped by the seal {}", missing.join(" or ")),
+        })
     }
 }
 

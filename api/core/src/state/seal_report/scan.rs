@@ -1,4 +1,4 @@
-//! Counts the headers of the values in one folder, and the cursor by which a count continues in another request.
+//! Counts the headers of the values in one folder, and encodes the cursor with which another request continues the count.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -15,18 +15,18 @@ use crate::{
     storage::{Layer, Storage, StorageError},
 };
 
-/// Stored keys that are in memory at once. Values are read one at a time.
+/// The number of stored keys that are in memory at once. Values are read one at a time.
 const KEY_PAGE_SIZE: usize = 256;
 
-/// What a value is, by its path.
+/// The kind of a stored value, as determined by its path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum StoredValueClass {
     RootToken,
     Token,
-    /// It has the layer of its mount.
+    /// A value that needs the layer of its mount.
     Secret,
     Other,
-    /// Its name does not decrypt.
+    /// A value whose name cannot be decrypted.
     UndecryptableName,
     /// A wrapped response that needs only the barrier.
     WrappedBarrier,
@@ -41,24 +41,24 @@ pub(super) enum StoredValueClass {
 /// Stands for a folder in a [`SealReportPosition`]: the responses that are stored for retries.
 pub(super) const STORED_RESPONSES_FOLDER: &str = "replays";
 
-/// Numbers of values.
+/// The number of values by class and header.
 pub(super) type HeaderCounts = BTreeMap<(StoredValueClass, ValueHeader), u64>;
 
-/// The work that is left for one response.
+/// The amount of work that one response may still do.
 pub(crate) struct SealReportBudget {
     pub(crate) remaining_values: usize,
     pub(crate) deadline: Instant,
 }
 
 impl SealReportBudget {
-    /// Whether some is left after one more value.
+    /// Spends one value, and returns whether any budget is left.
     pub(super) fn spend(&mut self) -> bool {
         self.remaining_values = self.remaining_values.saturating_sub(1);
         self.remaining_values > 0 && Instant::now() < self.deadline
     }
 }
 
-/// How far a report is. It holds the counts of the current folder, so that no response has a partial count.
+/// The position of a report. It includes the counts of the current folder, so that no response has a partial count.
 #[derive(Default)]
 pub(crate) struct SealReportPosition {
     /// The folder that is being counted. Those that sort before it are done.
@@ -80,7 +80,7 @@ impl SealReportPosition {
         }
     }
 
-    /// Counts values until the folder ends (`true`) or the budget does.
+    /// Counts values until the folder is finished (`true`) or the budget is exhausted (`false`).
     pub(super) async fn count_folder(
         &mut self,
         storage: &Storage,
@@ -94,6 +94,7 @@ impl SealReportPosition {
                 .count_stored_responses(storage, parse_header, budget)
                 .await;
         }
+
         let secrets = MountSecretPaths::for_mount_type(mount.map_or("", |mount| &mount.kind));
         let cubbyhole = mount.filter(|mount| mount.kind == "cubbyhole");
         loop {
@@ -115,6 +116,7 @@ impl SealReportPosition {
                         .entry((class, parse_header(&value)))
                         .or_default() += 1;
                 }
+
                 self.after.clear();
                 self.after.extend_from_slice(key);
                 if !budget.spend() {
@@ -188,11 +190,14 @@ impl SealReportPosition {
     pub(crate) fn from_cursor(storage: &Storage, cursor: &str) -> Result<Self, Failure> {
         let signed = cursor.rsplit_once('.');
         let signed = signed.filter(|(body, mac)| cursor_mac(storage, body) == *mac);
-        signed.and_then(|(body, _)| Self::parse(body)).ok_or_else(|| {
-            Failure::bad_request(
-                "the cursor is not valid, or a snapshot was restored since it was issued; start the report again",
-            )
-        })
+        signed
+            .and_then(|(body, _)| Self::parse(body))
+            .ok_or_else(|| {
+                Failure::bad_request(
+                    "the cursor is not valid, or a snapshot was restored since it was issued; \
+                 start the report again",
+                )
+            })
     }
 
     fn parse(body: &str) -> Option<Self> {
@@ -229,7 +234,7 @@ impl SealReportPosition {
     }
 }
 
-/// A wrapped response needs the layer of the mount that produced it. Once that or its token is gone, it needs the one that it has.
+/// Classifies a cubbyhole value. A wrapped response needs the layer of the mount that produced it. Once that mount or the wrapping token is gone, its current layer counts as the required one.
 async fn cubbyhole_class(
     storage: &Storage,
     table: &MountTable,
@@ -250,7 +255,7 @@ async fn cubbyhole_class(
     })
 }
 
-/// It guards against mistakes, not against the caller, who could as well alter the report.
+/// The MAC guards against mistakes, not against the caller, who could just as well alter the report.
 fn cursor_mac(storage: &Storage, body: &str) -> String {
     let barrier = storage.barrier();
     let signed = format!("{}.{body}", barrier.keys_in_use().restores);

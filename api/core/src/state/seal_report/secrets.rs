@@ -1,4 +1,4 @@
-//! Which values of a mount are secrets, by their paths: those that its engine writes with seal wrap.
+//! Identifies a mount's secrets by path: the values that its engine writes with seal wrap.
 //!
 //! `api/tests/endpoints/seal_report.rs` compares this table with what every endpoint writes, and a test here with the schema.
 
@@ -26,10 +26,13 @@ const SECRET_FOLDERS: &[(&[&str], &str, &[&str])] = &[
 /// The secrets of one type of mount.
 #[derive(Clone, Copy)]
 pub(super) enum MountSecretPaths {
-    /// Everything but the metadata of version 2, which is under `./`.
+    /// Everything except the metadata of KV version 2, which is under `./`.
     KeyValue,
-    /// What they are, and their folders.
-    Folders(&'static str, &'static [&'static str]),
+    /// The values in `folders`, which the report calls `name`.
+    Folders {
+        name: &'static str,
+        folders: &'static [&'static str],
+    },
 }
 
 impl MountSecretPaths {
@@ -41,23 +44,28 @@ impl MountSecretPaths {
             .iter()
             .find(|(kinds, ..)| kinds.contains(&kind))
         {
-            Some((_, name, folders)) => Self::Folders(name, folders),
-            None => Self::Folders("secrets", &[]),
+            Some((_, name, folders)) => Self::Folders { name, folders },
+            None => Self::Folders {
+                name: "secrets",
+                folders: &[],
+            },
         }
     }
 
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::KeyValue => "secrets",
-            Self::Folders(name, _) => name,
+            Self::Folders { name, .. } => name,
         }
     }
 
-    /// `path` is relative to the mount's folder.
+    /// Whether the value at `path`, relative to the mount's folder, is a secret.
     pub(super) fn contains(self, path: &str) -> bool {
         match self {
             Self::KeyValue => !is_in_folder(path, ".") || is_in_folder(path, "./versions"),
-            Self::Folders(_, folders) => folders.iter().any(|folder| is_in_folder(path, folder)),
+            Self::Folders { folders, .. } => {
+                folders.iter().any(|folder| is_in_folder(path, folder))
+            }
         }
     }
 }

@@ -1,7 +1,6 @@
 //! A cache of recently used tokens.
 //!
-//! A remembered entry is taken only if the stored one is still the one it was read from, which the log index of its last
-//! write tells; so nothing has to be forgotten when a token changes, on whatever node.
+//! A cached entry is used only if the log index of the stored entry's last write is unchanged. So nothing has to be invalidated when a token changes, on any node.
 
 use std::{
     collections::HashMap,
@@ -21,38 +20,38 @@ use crate::{
     storage::{Storage, StorageError},
 };
 
-/// Tokens remembered; past that all are forgotten and read again one by one.
+/// The capacity of the cache. A full cache is cleared, and refilled on demand.
 const MAX_CACHED_TOKENS: usize = 16_384;
-/// Bytes of an entry as JSON above which a token counts as large.
+/// The size of an entry, as JSON, above which a token counts as large.
 const LARGE_ENTRY_BYTES: usize = 12_000;
-/// As [`MAX_CACHED_TOKENS`], for large tokens.
+/// Like [`MAX_CACHED_TOKENS`], for large tokens.
 const MAX_CACHED_LARGE_TOKENS: usize = 256;
-/// What a batch token is encrypted for.
+/// The path that the ciphertext of a batch token is bound to.
 const BATCH_TOKEN_PATH: &str = "sys/token/batch";
-/// Longest batch token that is looked at, bytes.
+/// Longer batch tokens are rejected without decryption.
 const MAX_BATCH_TOKEN_BYTES: usize = 16 << 10;
 
-/// See the module's description.
+/// Recently used tokens, keyed by their HMAC.
 #[derive(Default)]
 pub struct TokenCache {
     entries: RwLock<HashMap<[u8; 32], CachedToken>>,
-    /// Large tokens that were added since those were last forgotten.
+    /// The number of large tokens added since large tokens were last evicted.
     large_count: AtomicUsize,
 }
 
-/// A token's entry and where it was read.
+/// A token's entry, with the storage location and log index that it was read at.
 #[derive(Clone)]
 pub(crate) struct CachedToken {
-    /// What names it in storage.
+    /// The token's salted ID, under which it is stored.
     pub(crate) id: Arc<str>,
-    /// Its stored key; `None` for a batch token.
+    /// The stored key of the entry. `None` for a batch token.
     pub(crate) stored_key: Option<Arc<[u8]>>,
-    /// Log index of its last write.
+    /// The log index of the entry's last write.
     pub(crate) mod_index: u64,
     pub(crate) entry: Arc<TokenEntry>,
     /// See [`LARGE_ENTRY_BYTES`].
     pub(crate) is_large: bool,
-    /// What it may do, as last asked for.
+    /// The token's effective policies as last computed. They may be stale.
     pub(crate) effective_policies: Arc<ArcSwapOption<EffectivePolicies>>,
 }
 
@@ -66,15 +65,14 @@ impl CachedToken {
 }
 
 impl TokenCache {
-    /// What is remembered of `token`, without reading what is stored: it may have changed since. Enough to tell a known client from
-    /// an unauthenticated one, and never to let it do anything.
+    /// The cached entry of `token`, without checking storage, so it may be stale. Good enough to tell a known client from an unauthenticated one, but never to authorize a request.
     pub(crate) fn peek_cached(&self, storage: &Storage, token: &str) -> Option<CachedToken> {
         let peek = |id: &str| self.get_cached(&storage.barrier().hmac("token", id.as_bytes()));
         let imported = inner_id(token).and_then(|id| peek(id.as_str()));
         imported.or_else(|| peek(token))
     }
 
-    /// As [`TokenCache::lookup`], quicker for a `token` that was recalled or looked up as `known` before.
+    /// Like [`TokenCache::lookup`], but faster if `cached_token`, an earlier result for `token`, is still current.
     pub(crate) async fn revalidate(
         &self,
         storage: &Storage,
@@ -89,13 +87,13 @@ impl TokenCache {
         Box::pin(self.lookup(storage, token)).await
     }
 
-    /// The stored entry of `token`, `None` if there is no such token. It may be out of time. Linearize first.
+    /// The current entry of `token`, or `None` if there is no such token. The entry may be expired. Linearize first.
     pub(crate) async fn lookup(
         &self,
         storage: &Storage,
         token: &str,
     ) -> Result<Option<CachedToken>, ApiError> {
-        // A chosen ID may only look like the long form.
+        // A token with a client-chosen ID may merely look like the long form, so fall back to the whole token.
         if let Some(id) = inner_id(token)
             && let Some(cached_token) = Box::pin(self.lookup_id(storage, &id)).await?
         {
@@ -115,6 +113,7 @@ impl TokenCache {
         {
             return Ok(Some(cached));
         }
+
         let stored_id = hex::encode(id);
         let stored = match token.strip_prefix(BATCH_PREFIX) {
             Some(encoded) => {
@@ -130,11 +129,12 @@ impl TokenCache {
             },
         };
         let Some((entry, stored_key, mod_index)) = stored else {
-            // Revoked: its requests are unauthenticated from now on.
+            // The token does not exist or was revoked, so `peek_cached` must no longer find it.
             let mut cached = self.entries.write().unwrap_or_else(PoisonError::into_inner);
             cached.remove(&id);
             return Ok(None);
         };
+
         let cached_token = CachedToken {
             id: stored_id.into(),
             stored_key,
@@ -143,6 +143,7 @@ impl TokenCache {
             entry: Arc::new(entry),
             effective_policies: Arc::default(),
         };
+
         let mut cached = self.entries.write().unwrap_or_else(PoisonError::into_inner);
         if cached.len() >= MAX_CACHED_TOKENS {
             cached.clear();
@@ -163,7 +164,7 @@ impl TokenCache {
     }
 }
 
-/// The batch token that says `entry`.
+/// Creates the batch token that contains `entry`.
 pub(super) fn encrypt_batch_token(
     storage: &Storage,
     entry: &TokenEntry,
@@ -175,7 +176,7 @@ pub(super) fn encrypt_batch_token(
     Ok(format!("{BATCH_PREFIX}{}", BASE64_URL.encode(ciphertext)))
 }
 
-/// What a batch token says, `None` if this cluster has not made it.
+/// The entry in a batch token, or `None` if this cluster did not issue the token.
 async fn decrypt_batch_token(storage: &Storage, encoded: &str) -> Option<TokenEntry> {
     if encoded.len() > MAX_BATCH_TOKEN_BYTES {
         return None;

@@ -10,7 +10,7 @@ use crate::{
     state::{effective_policies::EffectivePolicies, namespaces::Namespace},
 };
 
-/// Who has shown a valid token.
+/// A caller that has presented a valid token.
 #[derive(Clone)]
 pub(crate) struct AuthenticatedCaller {
     pub(crate) cached_token: CachedToken,
@@ -18,7 +18,7 @@ pub(crate) struct AuthenticatedCaller {
 }
 
 impl AuthenticatedCaller {
-    /// The holder of a DR operation token, which has no stored entry. No policy limits it: only the gate of the secondary does.
+    /// The holder of a DR operation token, which has no stored entry. No policy restricts it; only the secondary's request gate does.
     pub(crate) fn dr_operator(barrier: &dyn Barrier, operation_token: &str) -> Self {
         let entry = TokenEntry {
             display_name: "dr-operation-token".to_owned(),
@@ -37,7 +37,7 @@ impl AuthenticatedCaller {
         }
     }
 
-    /// Whether the token may do `operation` at a local path of `namespace`, and has `rights` there.
+    /// Whether the token has `capabilities` on a local path of `namespace`, as evaluated for `operation`.
     pub(crate) fn has_capabilities(
         &self,
         namespace: &Namespace,
@@ -55,7 +55,7 @@ impl AuthenticatedCaller {
         })
     }
 
-    /// What the decision to let it in rests on besides the token's own entry: the log index of the last change of rights.
+    /// The policy version that the caller's authorization depends on, besides the token's own entry. `None` if it depends on none.
     pub(crate) fn policy_version(&self) -> Option<u64> {
         Some(self.effective_policies.policy_version).filter(|version| *version != 0)
     }

@@ -1,4 +1,4 @@
-//! What is stored of a token, and for how long it is valid.
+//! The stored properties of a token, and its expiry.
 
 use std::{collections::BTreeMap, net::IpAddr};
 
@@ -9,111 +9,113 @@ use serde::{Deserialize, Serialize};
 use super::ROOT_POLICY;
 use crate::state::{import_state::ImportState, namespaces::Namespace};
 
-/// What is stored of a token. The token itself is not.
+/// The stored properties of a token. The token itself is never stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TokenEntry {
-    /// Layout of this.
+    /// The format version of this entry.
     pub(crate) version: u32,
-    /// Names the token without giving it away; empty for batch tokens.
+    /// Identifies the token without revealing it. Empty for batch tokens.
     pub accessor: String,
     /// Sorted policy names.
     pub policies: Vec<String>,
-    /// Where it was made: whose policies and entity it names.
+    /// The namespace in which the token was created, and to which its policies and entity belong.
     #[serde(skip_serializing_if = "Namespace::is_root")]
     pub namespace: Namespace,
-    /// Full path that made it.
+    /// The full path of the request that created the token.
     pub path: String,
-    /// For people.
+    /// The human-readable name.
     pub display_name: String,
-    /// What its maker said of it.
+    /// The metadata that the token's creator supplied.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub metadata: BTreeMap<String, String>,
-    /// Milliseconds since the Unix epoch.
+    /// When the token was issued, in milliseconds since the Unix epoch.
     pub issued_ms: u64,
-    /// Seconds for which it was valid at first; 0: it never expires.
+    /// The TTL at creation, in seconds. 0 if the token never expires.
     pub creation_ttl: u64,
-    /// Seconds that it got last.
+    /// The TTL granted at creation or at the last renewal, in seconds.
     pub ttl: u64,
-    /// Milliseconds since the Unix epoch; 0: never.
+    /// When the token expires, in milliseconds since the Unix epoch. 0 if it never does.
     pub expires_ms: u64,
-    /// Milliseconds since the Unix epoch; 0: never.
+    /// When the token was last renewed, in milliseconds since the Unix epoch. 0 if it never was.
     #[serde(skip_serializing_if = "is_zero")]
     pub renewed_ms: u64,
-    /// Seconds that renewing can make it; 0: as the mount says.
+    /// The maximum lifetime through renewals, in seconds. 0 uses the mount's maximum.
     #[serde(skip_serializing_if = "is_zero")]
     pub max_ttl: u64,
-    /// The same, whatever else is said; 0: none.
+    /// A hard limit on the lifetime that no other setting can raise, in seconds. 0 for none.
     #[serde(skip_serializing_if = "is_zero")]
     pub explicit_max_ttl: u64,
-    /// Seconds that each renewal gives; 0: it is not periodic.
+    /// The TTL that each renewal grants, in seconds. 0 if the token is not periodic.
     #[serde(skip_serializing_if = "is_zero")]
     pub period: u64,
-    /// Requests left; 0: any number.
+    /// The number of remaining uses. 0 for unlimited.
     #[serde(skip_serializing_if = "is_zero")]
     pub num_uses: u64,
-    /// Whether it can be renewed.
+    /// Whether the token can be renewed.
     pub renewable: bool,
-    /// Not stored: the token itself says all this.
+    /// Whether this is a batch token, whose entry is contained in the token instead of being stored.
     pub is_batch: bool,
-    /// Id of the token that it ends with; empty: an orphan.
+    /// The salted ID of the parent token, with which this one is revoked. Empty for an orphan.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub parent: String,
-    /// Whose it is; empty: nobody's.
+    /// The ID of the token's entity. Empty if it has none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub entity_id: String,
-    /// Networks it may be used from; none: all.
+    /// The networks from which the token may be used. Empty allows all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub bound_cidrs: Vec<IpNet>,
-    /// Token role it was made by.
+    /// The token role that the token was created with.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub role: String,
-    /// What the auth method wants to know when it is renewed. Of a wrapping token: which mount produced its response.
+    /// The data that the auth method needs for renewals. For a wrapping token, the mount that produced its response.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub internal: BTreeMap<String, String>,
-    /// Of an imported token: the group aliases of its login. A renewal keeps the entity in their groups, but adds it to none.
+    /// For an imported token, the group aliases of its login. A renewal keeps the entity in their groups, but adds it to none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub group_aliases: Vec<String>,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
 fn is_zero(value: &u64) -> bool {
     *value == 0
 }
 
 impl TokenEntry {
-    /// Whether it carries the policy that may do everything.
+    /// Whether the token has the `root` policy.
     #[must_use]
     pub fn is_root(&self) -> bool {
         self.policies.iter().any(|policy| policy == ROOT_POLICY)
     }
 
-    /// Whether its time is over.
+    /// Whether the token has expired.
     #[must_use]
     pub fn is_expired(&self, now_ms: u64) -> bool {
         self.expires_ms != 0 && self.expires_ms <= now_ms
     }
 
-    /// Whether it is a batch token from before `import`, such as from a rehearsal. No discard can delete one, and its policy names must
-    /// not select the imported policies.
+    /// Whether this is a batch token issued before `import` began, for example in a rehearsal. A discard cannot delete batch tokens, and their policy names must not select the imported policies.
     pub(crate) fn is_invalidated_by(&self, import: &ImportState) -> bool {
         self.is_batch && self.issued_ms < import.began_ms
     }
 
-    /// Whether it may be used from `address`.
+    /// Whether the token may be used from `address`.
     #[must_use]
     pub fn allows_address(&self, address: IpAddr) -> bool {
         let networks = &self.bound_cidrs;
         networks.is_empty() || networks.iter().any(|network| network.contains(&address))
     }
 
-    /// Seconds left; 0: it never expires.
+    /// The remaining TTL in seconds. 0 if the token never expires.
     #[must_use]
     pub fn ttl_left(&self, now_ms: u64) -> u64 {
         self.expires_ms.saturating_sub(now_ms) / 1000
     }
 
-    /// Gives it `ttl` seconds from now on; 0: for ever.
+    /// Sets the expiry to `ttl` seconds after `now_ms`. A `ttl` of 0 means that the token never expires.
     pub(crate) fn set_ttl(&mut self, ttl: u64, now_ms: u64) {
         self.ttl = ttl;
         self.expires_ms = match ttl {
@@ -123,7 +125,7 @@ impl TokenEntry {
     }
 }
 
-/// RFC 3339; `None` for 0.
+/// Formats milliseconds since the Unix epoch in RFC 3339. Returns `None` for 0.
 pub(crate) fn format_timestamp(ms: u64) -> Option<String> {
     let ms = i64::try_from(ms).ok().filter(|ms| *ms > 0)?;
     Timestamp::from_millisecond(ms)

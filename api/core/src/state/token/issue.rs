@@ -1,4 +1,4 @@
-//! New tokens: of a login, or to wrap an answer in.
+//! Issues new tokens, including those for logins and for response wrapping.
 
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -50,7 +50,7 @@ pub(crate) struct TokenAuthResponse {
     num_uses: u64,
 }
 
-/// What `auth` says of a token. `token` is empty for who knows its accessor only.
+/// Encodes the `auth` object for a token. `token` is empty if the caller knows only the accessor.
 pub(crate) fn encode_auth(
     entry: &TokenEntry,
     token: &str,
@@ -76,19 +76,19 @@ pub(crate) fn encode_auth(
     })
 }
 
-/// A token that was made.
+/// A newly issued token.
 pub(crate) struct IssuedToken {
     pub(crate) token: Zeroizing<String>,
     pub(crate) entry: TokenEntry,
     pub(crate) warnings: Vec<String>,
 }
 
-/// Largest entry of a service token, bytes of JSON.
+/// The maximum size of a service token's entry, as JSON.
 const MAX_ENTRY_BYTES: usize = 256 << 10;
-/// Largest entry of a batch token, which holds all of it and is sent in a header.
+/// The maximum size of a batch token's entry, which the token contains and clients send in a header.
 const MAX_BATCH_ENTRY_BYTES: usize = 12_000;
 
-/// Makes a token for somebody: stores `entry` under a new one, or `wanted`. A batch token is not stored.
+/// Validates `entry` and issues a token for it, either `chosen_token` or a generated one. A batch token is not stored.
 pub(crate) fn issue(
     storage: &Storage,
     mut entry: TokenEntry,
@@ -100,13 +100,15 @@ pub(crate) fn issue(
     }
     entry.policies.sort_unstable();
     entry.policies.dedup();
-    // With the first, somebody could pass off as wrapped what was not. Vault reserves the second.
+
+    // With `response-wrapping`, a client could pass off its own data as a wrapped response. Vault reserves `control-group`.
     let is_reserved = |name: &&String| [WRAPPING_POLICY, "control-group"].contains(&name.as_str());
     if let Some(name) = entry.policies.iter().find(is_reserved) {
         return Err(ApiError::BadRequest(format!(
             "cannot assign policy {name:?}"
         )));
     }
+
     let (token_type, max_len) = if entry.is_batch {
         ("batch", MAX_BATCH_ENTRY_BYTES)
     } else {
@@ -115,7 +117,8 @@ pub(crate) fn issue(
     let len = response::to_json_bytes(&entry)?.len();
     if len > max_len {
         return Err(ApiError::BadRequest(format!(
-            "the token's policies and metadata are too long: {len} bytes, but a {token_type} token holds at most {max_len}"
+            "the token's policies and metadata are too long: \
+             {len} bytes, but a {token_type} token holds at most {max_len}"
         )));
     }
     generate_and_store(storage, entry, chosen_token, batch)
@@ -147,8 +150,7 @@ fn generate_and_store(
     })
 }
 
-/// Names as they are compared: trimmed, in lower case, sorted, without blanks and duplicates. If the lower case depends on the
-/// feature level, it is left to [`issue`].
+/// Normalizes names for comparison: trimmed, lowercase, sorted, without empty names or duplicates. Case folding that depends on the feature level is left to [`issue`].
 pub(crate) fn normalize_names(names: &[String]) -> Vec<String> {
     let names = names.iter().map(|name| name.trim().fold_if_unambiguous());
     let mut names: Vec<String> = names.filter(|name| !name.is_empty()).collect();
@@ -157,7 +159,7 @@ pub(crate) fn normalize_names(names: &[String]) -> Vec<String> {
     names
 }
 
-/// `name` in the first of its lower-case forms that `is_allowed`. Lists that were stored at another feature level have the other form.
+/// The first lowercase form of `name` that passes `is_allowed`. Lists that were stored at another feature level have the other form.
 pub(crate) fn allowed_form(
     name: &str,
     level: u32,
@@ -168,7 +170,7 @@ pub(crate) fn allowed_form(
         .find(|form| is_allowed(form))
 }
 
-/// Policies as they are stored: [`normalize_names`]. Who has `root` needs no other.
+/// Normalizes a token's policies with [`normalize_names`]. `root` replaces all other policies.
 pub(crate) fn normalize_policies(requested: &[String], with_default: bool) -> Vec<String> {
     let default = with_default.then(|| DEFAULT_POLICY.to_owned());
     let names = normalize_names(&[requested, default.as_slice()].concat());
@@ -181,22 +183,22 @@ pub(crate) fn normalize_policies(requested: &[String], with_default: bool) -> Ve
 /// A login that an auth method has granted.
 pub(crate) struct GrantedLogin<'a> {
     pub(crate) grant: &'a LoginGrant,
-    /// The method's.
+    /// The mount of the auth method.
     pub(crate) mount: &'a Mount,
-    /// Where the request went.
+    /// The full path of the login request.
     pub(crate) path: &'a str,
-    /// Whose login it is; empty: nobody's.
+    /// The entity that logged in, or empty for none.
     pub(crate) entity_id: String,
     pub(crate) now_ms: u64,
 }
 
-/// Makes the token of a login.
+/// Issues the token for a login.
 pub(crate) fn issue_for_login(
     storage: &Storage,
     login: GrantedLogin<'_>,
     batch: &mut Batch,
 ) -> Result<IssuedToken, ApiError> {
-    let (grant, mount) = (login.grant, login.mount);
+    let GrantedLogin { grant, mount, .. } = login;
     let settings = &grant.token;
     let policies = normalize_policies(&settings.policies, !settings.no_default_policy);
     if policies.iter().any(|policy| policy == ROOT_POLICY) {
@@ -204,6 +206,8 @@ pub(crate) fn issue_for_login(
             "auth methods cannot create root tokens",
         ));
     }
+
+    // A mount's fixed token type overrides the role's, which overrides the mount's default.
     let is_batch = match mount.config.token_type.as_str() {
         "batch" => true,
         "service" => false,
@@ -214,6 +218,7 @@ pub(crate) fn issue_for_login(
             _ => mount_token_type == "default-batch",
         },
     };
+
     let (ttl, warning) = TtlCalculation {
         ttl: settings.ttl.0,
         max_ttl: settings.max_ttl.0,
@@ -227,6 +232,7 @@ pub(crate) fn issue_for_login(
         period @ 1.. if is_batch => ttl.min(period),
         _ => ttl,
     };
+
     let mount_name = mount
         .local_path()
         .trim_start_matches("auth/")
@@ -255,13 +261,14 @@ pub(crate) fn issue_for_login(
         internal: grant.internal.clone(),
         ..TokenEntry::default()
     };
+
     entry.set_ttl(ttl, login.now_ms);
     let mut issued = issue(storage, entry, None, batch)?;
     issued.warnings.extend(warning);
     Ok(issued)
 }
 
-/// Networks, or addresses, as clients write them.
+/// Parses CIDR blocks or single IP addresses.
 pub(crate) fn parse_cidrs(texts: &[String]) -> Result<Vec<ipnet::IpNet>, ApiError> {
     let parse = |text: &String| {
         let address = || {
@@ -277,7 +284,7 @@ pub(crate) fn parse_cidrs(texts: &[String]) -> Result<Vec<ipnet::IpNet>, ApiErro
     })
 }
 
-/// A token that is good for nothing but reading what is wrapped in it, once. `origin`: the UUID of the mount that produced that.
+/// Issues a single-use token that can only read its wrapped response. `origin_mount_uuid` identifies the mount that produced the response.
 pub(crate) fn issue_wrapping_token(
     storage: &Storage,
     namespace: &Namespace,

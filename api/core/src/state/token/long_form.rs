@@ -1,7 +1,6 @@
 //! Vault's long forms of a token, which the holders of imported tokens present.
 //!
-//! The server-side-consistent form is `hvs.` and the base64url of the protobuf message `{1 version, 2 MAC, 3 {1 token ID, 2 index, 3 epoch}}`. The MAC is not checked: it
-//! only protects the index and the epoch, which mean nothing here, and Vault too accepts the ID without it.
+//! The server-side consistent form is `hvs.` and the base64url of the protobuf message `{1 version, 2 MAC, 3 {1 token ID, 2 index, 3 epoch}}`. The MAC is not checked: it only protects the index and the epoch, which mean nothing here, and Vault also accepts the ID without it.
 //!
 //! A wrapping token can be a JWT whose `jti` is the ID. Its signature is not checked either: whoever holds the JWT can read the ID.
 
@@ -12,12 +11,12 @@ use zeroize::Zeroizing;
 
 use super::{SERVICE_PREFIX, TOKEN_LEN};
 
-/// Characters. Vault's have at most 120.
+/// In characters. Vault's long tokens have at most 120.
 const MAX_LONG_FORM_LEN: usize = 200;
 const MAC_LEN: u8 = 32;
 /// `{"alg":"ES512","typ":"JWT"}`.
 const JWT_HEADER: &str = "eyJhbGciOiJFUzUxMiIsInR5cCI6IkpXVCJ9.";
-/// Characters. Vault's have about 450.
+/// In characters. Vault's JWTs have about 450.
 const MAX_JWT_LEN: usize = 2048;
 
 #[derive(Deserialize)]
@@ -31,16 +30,20 @@ fn wrapping_id(rest: &str) -> Option<Zeroizing<String>> {
     let (claims, _signature) = rest.split_once('.')?;
     let claims = Zeroizing::new(BASE64_URL.decode(claims).ok()?);
     let claims: WrappingTokenClaims = serde_json::from_slice(&claims).ok()?;
-    (claims.r#type == "wrapping").then(|| Zeroizing::new(claims.jti.reveal().to_owned()))
+    if claims.r#type != "wrapping" {
+        return None;
+    }
+    Some(Zeroizing::new(claims.jti.reveal().to_owned()))
 }
 
-/// The token ID inside `token`; `None` if that is not in a long form.
+/// The token ID inside `token`, or `None` if `token` is not in a long form.
 pub(super) fn inner_id(token: &str) -> Option<Zeroizing<String>> {
     if let Some(rest) = token.strip_prefix(JWT_HEADER)
         && token.len() <= MAX_JWT_LEN
     {
         return wrapping_id(rest);
     }
+
     if token.len() <= TOKEN_LEN || token.len() > MAX_LONG_FORM_LEN {
         return None;
     }
@@ -49,6 +52,7 @@ pub(super) fn inner_id(token: &str) -> Option<Zeroizing<String>> {
             .decode(token.strip_prefix(SERVICE_PREFIX)?)
             .ok()?,
     );
+
     let signed = message.strip_prefix(&[0x08, 1, 0x12, MAC_LEN])?;
     let [0x1a, len, inner @ ..] = signed.get(usize::from(MAC_LEN)..)? else {
         return None;

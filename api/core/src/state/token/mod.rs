@@ -1,14 +1,11 @@
-//! Tokens: how they look, how they are stored, how they end.
+//! Tokens: their format, storage and revocation.
 //!
-//! A service token has an entry in storage, which can be changed and taken away. A batch token is its own entry, encrypted: it costs no
-//! write, and lasts until its time or its parent's is over.
+//! A service token has an entry in storage, which can be changed and revoked. A batch token is its own entry, encrypted: it costs no write, and is valid until it expires or its parent becomes invalid.
 //!
 //! Invariants
-//! - A token's stored name is an HMAC of it under a key of the keyring, so that reading the storage gives no token.
-//! - A token that carries the policy `root` is sealed by the HSM itself, in a folder of its own, and no other is accepted: an attacker
-//!   who has seen the keys in a node's memory and can write to its disk still cannot make one.
-//! - A token is dead on every node from the moment at which its entry, or that of one it descends from, is gone or out of time. What it
-//!   leaves behind is cleared away by the leader (`jobs/token_cleanup.rs`).
+//! - A token is stored under its HMAC with a key from the keyring, so reading storage reveals no tokens.
+//! - A token with the `root` policy is encrypted by the HSM itself and stored in a separate folder, and is accepted only in that form. An attacker who has read the keys from a node's memory and can write to its disk still cannot create one.
+//! - A token is invalid on every node from the moment that its entry, or an ancestor's, is deleted or expires. The leader cleans up its remaining data later (`jobs/token_cleanup.rs`).
 
 mod cache;
 mod caller;
@@ -38,16 +35,16 @@ use crate::{
 
 /// Vault's prefix of service tokens; some clients check it together with the length of 28.
 const SERVICE_PREFIX: &str = "hvs.";
-/// The same of batch tokens.
+/// Vault's prefix of batch tokens.
 const BATCH_PREFIX: &str = "hvb.";
 const RANDOM_CHARS: usize = 24;
-/// Characters of a token.
+/// The length of a generated service token.
 pub(crate) const TOKEN_LEN: usize = SERVICE_PREFIX.len() + RANDOM_CHARS;
-/// The policy that may do everything.
+/// The policy that allows everything.
 pub const ROOT_POLICY: &str = "root";
-/// The policy that every token has unless somebody says otherwise.
+/// The policy that every token has unless its creator opts out.
 pub(crate) const DEFAULT_POLICY: &str = "default";
-/// The policy of tokens that answers are wrapped in.
+/// The policy of response-wrapping tokens.
 pub(crate) const WRAPPING_POLICY: &str = "response-wrapping";
 /// In [`TokenEntry::internal`] of a wrapping token: the UUID of the mount that produced its response.
 pub(super) const ORIGIN_MOUNT_KEY: &str = "mount";
@@ -56,31 +53,31 @@ pub(super) const ENTRY_VERSION: u32 = 1;
 const ROOT_TOKEN_PATH: &str = "auth/token/root";
 pub(super) const NON_ROOT_TOKENS_FOLDER: &str = "sys/token/id";
 pub(super) const ROOT_TOKENS_FOLDER: &str = "sys/token/root";
-/// Each namespace has its own; tokens themselves are found from anywhere.
+/// The accessor index. Each namespace has its own, whereas token entries are global.
 pub(super) const ACCESSORS_FOLDER: &str = "sys/token/accessor";
-/// A name here says that the token has, or had, children.
+/// An entry here marks a token that has, or had, children.
 const PARENT_MARKERS_FOLDER: &str = "sys/token/family";
-/// Below the parent's id, the children's.
+/// The index of child tokens: `<parent ID>/<child ID>`.
 pub(crate) const CHILDREN_FOLDER: &str = "sys/token/child";
-/// Tokens by the path that made them: `<path>/h<id>`.
+/// The index of tokens by creation path: `<path>/h<id>`.
 pub(crate) const LEASES_FOLDER: &str = "sys/lease";
-/// Tokens that are gone and may have left something behind: children, secrets of their own.
+/// Revoked tokens that may have left data to clean up, such as children or cubbyhole secrets.
 pub(crate) const REVOKED_FOLDER: &str = "sys/token/ended";
-/// `<bucket>/h<id>`: what ends in that bucket of time.
+/// The expiry index, in buckets of time: `<bucket>/h<id>`.
 pub(crate) const EXPIRY_FOLDER: &str = "sys/expiry";
-/// Most tokens above one another.
+/// The maximum number of ancestors of a token.
 pub(super) const MAX_ANCESTORS: usize = 256;
-/// What one command ends.
+/// The maximum number of tokens that one command revokes.
 const TOKENS_PER_COMMAND: usize = 100;
-/// Seconds of a bucket.
+/// The time span of an expiry bucket.
 pub(crate) const EXPIRY_BUCKET_SECS: u64 = 8;
 
-/// Name of the bucket for what ends at `expires_ms`: in order, of one length.
+/// The name of the expiry bucket for `expires_ms`. Names have a fixed length, so they sort by time.
 pub(crate) fn expiry_bucket(expires_ms: u64) -> String {
     format!("{:010x}", expires_ms / 1000 / EXPIRY_BUCKET_SECS)
 }
 
-/// A new service token.
+/// Generates a service token.
 pub(crate) fn generate_token() -> Result<Zeroizing<String>, ApiError> {
     let random = random::base62(RANDOM_CHARS)?;
     Ok(Zeroizing::new(format!("{SERVICE_PREFIX}{}", &*random)))
@@ -91,7 +88,7 @@ pub(crate) fn is_batch(token: &str) -> bool {
     token.starts_with(BATCH_PREFIX)
 }
 
-/// Makes the first root token, `wanted` if that is given, and the writes that store it.
+/// Creates a root token, either `chosen_token` or a generated one, and adds its writes to `batch`.
 pub(crate) fn create_root_token(
     barrier: &dyn Barrier,
     now_ms: u64,
@@ -115,12 +112,12 @@ pub(crate) fn create_root_token(
     Ok(token)
 }
 
-/// What names a token in the storage.
+/// The ID under which a token is stored.
 pub(crate) fn salted_id(barrier: &dyn Barrier, token: &str) -> String {
     hmac_hex(barrier, "token", token.as_bytes())
 }
 
-/// Name of what belongs to the token that `accessor` stands for.
+/// The name under which the data of the token with this `accessor` is stored.
 pub(crate) fn salted_accessor(barrier: &dyn Barrier, accessor: &str) -> String {
     hmac_hex(barrier, "accessor", accessor.as_bytes())
 }
@@ -144,19 +141,19 @@ fn accessor_path(barrier: &dyn Barrier, namespace: &Namespace, accessor: &str) -
     ))
 }
 
-/// Where the token's lease is found: Vault's id of it.
+/// The token's lease ID in Vault's format, which is also its path in the lease index.
 pub(crate) fn lease_id(entry: &TokenEntry, id: &str) -> String {
-    // The path of a folder that was listed, and wrapped, ends in a slash.
+    // The path of a wrapped list response ends with a slash.
     format!("{}/h{id}", entry.path.trim_end_matches('/'))
 }
 
-/// Where it is found that the token's time is over; `None`: it never is.
+/// The token's path in the expiry index, or `None` if it never expires.
 fn expiry_index_path(entry: &TokenEntry, id: &str) -> Option<String> {
     let expires_ms = entry.expires_ms;
     (expires_ms != 0).then(|| format!("{EXPIRY_FOLDER}/{}/h{id}", expiry_bucket(expires_ms)))
 }
 
-/// Writes the entry of a token that was `old`, and what it is found by.
+/// Replaces a token's `old` entry with `entry`, and updates its index entries.
 pub(crate) fn replace(
     barrier: &dyn Barrier,
     id: &str,
@@ -173,7 +170,7 @@ pub(crate) fn replace(
     put(barrier, id, entry, batch)
 }
 
-/// Writes a new token's entry, and what it is found by.
+/// Writes a new token's entry and its index entries.
 pub(crate) fn put(
     barrier: &dyn Barrier,
     id: &str,
@@ -201,8 +198,7 @@ pub(crate) fn put(
     Ok(())
 }
 
-/// Makes sure that who ends the token `parent` knows of its children: whatever else it is, its end and its first child cannot pass
-/// each other unnoticed.
+/// Marks the token `parent` as having children, if it is not marked yet. The marker makes the parent's revocation and the creation of its first child conflict, so that neither can miss the other.
 pub(crate) async fn ensure_parent_marker(
     storage: &Storage,
     parent: &str,
@@ -226,8 +222,7 @@ pub(super) fn put_parent_marker(parent: &str, batch: &mut Batch) {
     );
 }
 
-/// Takes a token out of the storage: it is worth nothing from then on, nor is any below it. Returns whether there may be any: then what is
-/// known of rights has to be asked for anew.
+/// Deletes a token from storage, which invalidates it and all of its descendants. Returns whether it may have any; if so, the caller must bump the policy version.
 pub(crate) async fn revoke(
     storage: &Storage,
     id: &str,
@@ -244,7 +239,8 @@ pub(crate) async fn revoke(
     }
     let has_children = may_have_children(storage, id, batch).await?;
     batch.delete(format!("{PARENT_MARKERS_FOLDER}/{id}"));
-    // With its namespace in front, in whose cubbyhole its secrets are.
+
+    // Prefixed with the token's namespace, whose cubbyhole holds its secrets.
     let cubbyhole_owner = entry
         .namespace
         .full_path(&salted_accessor(barrier, &entry.accessor));
@@ -256,20 +252,21 @@ pub(crate) async fn revoke(
     Ok(has_children)
 }
 
-/// Ends every root token but that with the id `keep`, and what is below them. Returns how many there were.
+/// Revokes every root token except `kept_id`, including their descendants. Returns the number of root tokens revoked.
 pub(crate) async fn revoke_other_root_tokens(
     storage: &Storage,
     kept_id: &str,
     deadline: Instant,
 ) -> Result<usize, ApiError> {
-    let (mut revoked_count, mut cursor) = (0, FolderCursor::default());
+    let mut revoked_count = 0;
+    let mut cursor = FolderCursor::default();
     loop {
         let is_from_start = cursor.is_at_start();
         let mut others = cursor
             .next_names(storage, ROOT_TOKENS_FOLDER, TOKENS_PER_COMMAND)
             .await?;
         if others.len() < TOKENS_PER_COMMAND {
-            // Again and again: with one of them others may just have been made.
+            // Start over until a pass finds none: a root token may have just created others.
             cursor = FolderCursor::default();
         }
         others.retain(|id| id != kept_id);
@@ -279,6 +276,7 @@ pub(crate) async fn revoke_other_root_tokens(
             }
             return Ok(revoked_count);
         }
+
         let mut batch = Batch::default();
         for id in &others {
             match read(storage, id).await {
@@ -286,26 +284,26 @@ pub(crate) async fn revoke_other_root_tokens(
                     revoke(storage, id, &stored_token.entry, &mut batch).await?;
                 }
                 Ok(None) => {}
-                // Nobody can use it, and it must not keep the others alive.
+                // An unreadable token is unusable, and must not prevent the revocation of the others.
                 Err(StorageError::Malformed(_) | StorageError::Barrier(BarrierError::Damaged)) => {
                     batch.delete(entry_location(id, true).0);
                 }
                 Err(error) => return Err(error.into()),
             }
         }
+
         effective_policies::bump_version(&mut batch);
         let id = RequestId::random();
         match storage.commit_maintenance(batch, &id, deadline).await {
             Ok(_) => revoked_count += others.len(),
-            // A family has grown meanwhile.
+            // A token got its first child concurrently, so try again.
             Err(StorageError::Store(StoreError::CheckFailed)) if Instant::now() < deadline => {}
             Err(error) => return Err(error.into()),
         }
     }
 }
 
-/// Revokes the tokens without a TTL whose lease ID `is_wanted`. Version 0.1.0 stores no lease for them, so they are found among the root
-/// tokens, which they all are. `deadline`: that of each command.
+/// Revokes the tokens without a TTL whose lease ID passes `filter`. Version 0.1.0 stores no lease for them, but they are all root tokens, so they are found in that folder. `deadline` gives the deadline of each command.
 pub(crate) async fn revoke_without_ttl(
     storage: &Storage,
     filter: impl Fn(&str) -> bool + Send + Sync,
@@ -319,11 +317,12 @@ pub(crate) async fn revoke_without_ttl(
         if ids.is_empty() {
             return Ok(());
         }
+
         let mut batch = Batch::default();
         for id in &ids {
             let entry = match read(storage, id).await {
                 Ok(Some(stored_token)) => stored_token.entry,
-                // Nobody can use it, and it must not keep the others alive.
+                // An unreadable token is unusable, and must not prevent the revocation of the others.
                 Ok(None)
                 | Err(StorageError::Malformed(_) | StorageError::Barrier(BarrierError::Damaged)) => {
                     continue;
@@ -334,6 +333,7 @@ pub(crate) async fn revoke_without_ttl(
                 revoke(storage, id, &entry, &mut batch).await?;
             }
         }
+
         if batch.has_changes() {
             effective_policies::bump_version(&mut batch);
             let id = RequestId::random();
@@ -348,7 +348,8 @@ pub(crate) async fn is_live(
     entry: &TokenEntry,
     now_ms: u64,
 ) -> Result<bool, StorageError> {
-    let (mut is_expired, mut parent) = (entry.is_expired(now_ms), entry.parent.clone());
+    let mut is_expired = entry.is_expired(now_ms);
+    let mut parent = entry.parent.clone();
     for _ in 0..=MAX_ANCESTORS {
         if is_expired || parent.is_empty() {
             return Ok(!is_expired);
@@ -356,15 +357,13 @@ pub(crate) async fn is_live(
         let Some(stored_token) = read(storage, &parent).await? else {
             break;
         };
-        (is_expired, parent) = (
-            stored_token.entry.is_expired(now_ms),
-            stored_token.entry.parent,
-        );
+        is_expired = stored_token.entry.is_expired(now_ms);
+        parent = stored_token.entry.parent;
     }
     Ok(false)
 }
 
-/// Whether there may be tokens below this one. `batch` is applied only if that stays so.
+/// Whether the token may have children. Makes `batch` conditional on that result.
 pub(crate) async fn may_have_children(
     storage: &Storage,
     id: &str,
@@ -380,13 +379,13 @@ pub(crate) async fn may_have_children(
     Ok(mod_index.is_some())
 }
 
-/// Makes sure that no other token has, or had a moment ago, the name of a new one that somebody has chosen.
+/// Whether a client-chosen token ID is free: no token has it, or had it until just now. Makes `batch` conditional on that.
 pub(crate) async fn is_id_available(
     storage: &Storage,
     id: &str,
     batch: &mut Batch,
 ) -> Result<bool, StorageError> {
-    // What an ended one has left is cleared away soon.
+    // A revoked token's ID stays taken until its cleanup, which happens soon.
     for entry_path in [
         entry_location(id, false).0,
         entry_location(id, true).0,
@@ -401,7 +400,7 @@ pub(crate) async fn is_id_available(
     Ok(true)
 }
 
-/// The id of the token that `accessor` stands for.
+/// The salted ID of the token with this `accessor`.
 pub(crate) async fn id_for_accessor(
     storage: &Storage,
     namespace: &Namespace,
@@ -423,7 +422,7 @@ async fn read_id(storage: &Storage, path: &str) -> Result<Option<String>, Storag
         .map_err(|_| StorageError::Malformed("accessor"))
 }
 
-/// How many service tokens a namespace has, counted up to `most`.
+/// The number of service tokens in a namespace, counted up to `limit`.
 pub(crate) async fn count(
     storage: &Storage,
     namespace: &Namespace,
@@ -456,16 +455,16 @@ pub(crate) async fn list_accessors(
     storage.labels_page(&folder, page, &accessor).await
 }
 
-/// An entry, and where it was read.
+/// A token's entry as it was read from storage.
 pub(crate) struct StoredToken {
     pub(crate) entry: TokenEntry,
-    /// Its path.
+    /// The storage path of the entry.
     pub(crate) path: String,
-    /// Log index of its last write.
+    /// The log index of the entry's last write.
     pub(crate) mod_index: u64,
 }
 
-/// The entry of the token with this id.
+/// Reads the entry of the token with this salted ID.
 pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<StoredToken>, StorageError> {
     for is_root in [false, true] {
         let (entry_path, layer) = entry_location(id, is_root);
@@ -474,7 +473,7 @@ pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<StoredTok
         };
         let entry: TokenEntry = strongroom_kit::record::decode(&stored.value)
             .map_err(|_| StorageError::Malformed("token"))?;
-        // Else somebody who has the barrier's keys and a disk would have made a root token.
+        // Otherwise an attacker with the barrier keys and disk access could forge a root token.
         if entry.version != ENTRY_VERSION || entry.is_root() != is_root {
             return Err(StorageError::Malformed("token"));
         }

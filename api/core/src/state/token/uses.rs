@@ -1,4 +1,4 @@
-//! How a use of a token with `num_uses` is stored.
+//! Stores the uses of a token with `num_uses`.
 
 use std::sync::Arc;
 
@@ -9,20 +9,20 @@ use crate::{
     storage::{Batch, Layer, Storage},
 };
 
-/// The expiry time of a token whose last use is reserved. Every version takes it for expired, whatever its clock says.
+/// The expiry time of a token whose last use is reserved. Every software version treats it as expired, whatever its clock says.
 const USED_UP_MS: u64 = 1;
-/// After this long the expiry sweep removes such a token, if its last request has not.
+/// After this time the expiry sweep removes such a token, if its last request has not.
 const GRACE_MS: u64 = 300_000;
 
 impl TokenEntry {
-    /// Whether its last use is reserved by a request that has not finished.
+    /// Whether the token's last use is reserved by a request that has not finished.
     pub(crate) fn is_used_up(&self) -> bool {
         self.expires_ms == USED_UP_MS
     }
 }
 
 impl CachedToken {
-    /// The token as the request sees it that has reserved a use.
+    /// The token as it was before the current request reserved a use.
     pub(crate) fn before_use(self) -> Self {
         let mut entry = TokenEntry::clone(&self.entry);
         if entry.is_used_up() {
@@ -44,7 +44,7 @@ impl CachedToken {
     }
 }
 
-/// Takes one use off `entry`, which replaces that of `known`. The last use revokes the token.
+/// Spends one use of `entry`, which replaces the entry of `cached_token`. The last use revokes the token.
 pub(crate) async fn spend(
     storage: &Storage,
     cached_token: &CachedToken,
@@ -60,7 +60,7 @@ pub(crate) async fn spend(
     put_decremented(storage.barrier(), &cached_token.id, entry, batch)
 }
 
-/// Takes one use before its request is executed. After the last one the token is invalid, but its entry stays for a retry of that request.
+/// Reserves one use before its request is executed. After the last one the token is invalid, but its entry stays for a retry of that request.
 pub(crate) fn reserve(
     barrier: &dyn Barrier,
     cached_token: &CachedToken,
@@ -71,18 +71,19 @@ pub(crate) fn reserve(
     if cached_token.entry.num_uses > 1 {
         return put_decremented(barrier, &cached_token.id, &cached_token.entry, batch);
     }
+
+    // Index the token for the sweep at the end of the grace period, but store it as expired.
     let mut entry = TokenEntry::clone(&cached_token.entry);
     entry.expires_ms = now_ms.saturating_add(GRACE_MS);
-    let (old_expiry_path, expiry_path) = (
-        expiry_index_path(&cached_token.entry, &cached_token.id),
-        expiry_index_path(&entry, &cached_token.id),
-    );
+    let old_expiry_path = expiry_index_path(&cached_token.entry, &cached_token.id);
+    let expiry_path = expiry_index_path(&entry, &cached_token.id);
     batch.deletes(
         old_expiry_path.filter(|old_expiry_path| Some(old_expiry_path) != expiry_path.as_ref()),
     );
     if let Some(expiry_path) = expiry_path {
         batch.put(expiry_path, Vec::new(), Layer::Barrier);
     }
+
     entry.expires_ms = USED_UP_MS;
     let json = serde_json::to_vec(&entry);
     let json =

@@ -32,7 +32,7 @@ use crate::{message::error::ApiError, storage::StorageError};
 pub struct UsageCounts {
     /// Leases of service tokens and of secrets.
     pub leases: usize,
-    /// As `sys/leases/count` has them, in all namespaces; `None`: one cannot be read.
+    /// Irrevocable leases in all namespaces, as `sys/leases/count` defines them. `None` if one cannot be read.
     pub irrevocable_leases: Option<usize>,
     /// Entities in all namespaces.
     pub entities: usize,
@@ -41,14 +41,15 @@ pub struct UsageCounts {
 }
 
 impl UsageCounts {
-    /// Counts in this node's state. It takes time in proportion to the result, and decrypts only pending revocations.
+    /// Counts from this node's state. It takes time in proportion to the result, and decrypts only pending revocations.
     ///
     /// # Errors
-    /// Those of storage.
+    /// Fails if storage cannot be read, or while an import is incomplete.
     pub async fn count(core: &Core, now_ms: u64, max_series: usize) -> Result<Self, ApiError> {
         let storage = core.storage();
         let table = core.mounts().current(storage).await?;
         table.import.1.require_complete()?;
+
         let mut scanner = PacedScanner::new(storage);
         let help = "Service tokens, by namespace";
         let mut tokens = Tally::new("vault.token.count", &["namespace"], help);
@@ -62,6 +63,8 @@ impl UsageCounts {
             entities.add(&[&label], scanner.count(&folder).await?);
         }
         let leases = scanner.count(LEASES_FOLDER).await?;
+
+        // The filter counts as a side effect and rejects everything, so nothing is collected.
         let irrevocable = AtomicUsize::new(0);
         let count_only = |revocation: &PendingRevocation| {
             irrevocable.fetch_add(revocation.is_irrevocable(now_ms).into(), Ordering::Relaxed);
@@ -69,6 +72,7 @@ impl UsageCounts {
         };
         let scan_result =
             leases::list_pending_revocations(storage, None, usize::MAX, count_only).await;
+
         Ok(Self {
             leases,
             irrevocable_leases: scan_result.ok().map(|_| irrevocable.into_inner()),
@@ -90,10 +94,10 @@ pub struct DetailedUsageCounts {
 }
 
 impl DetailedUsageCounts {
-    /// Counts in this node's state, without the HSM.
+    /// Counts from this node's state, without calling the HSM.
     ///
     /// # Errors
-    /// Those of storage.
+    /// Fails if storage cannot be read, or while an import is incomplete.
     pub async fn count(core: &Core, now_ms: u64, max_series: usize) -> Result<Self, ApiError> {
         let table = core.mounts().current(core.storage()).await?;
         table.import.1.require_complete()?;
@@ -119,7 +123,7 @@ fn active_mounts(table: &MountTable) -> Vec<&Mount> {
     all_mounts.filter(|mount| !mount.tainted).collect()
 }
 
-/// Each namespace has one.
+/// The identity mounts, one for each namespace.
 fn identity_stores(table: &MountTable) -> Vec<&Mount> {
     let mut stores = active_mounts(table);
     stores.retain(|mount| mount.local_path() == "identity/");
@@ -175,8 +179,10 @@ async fn count_aliases(
     let help = "Entity aliases, by auth method";
     let mut tally = Tally::new("vault.identity.entity.alias.count", labels, help);
     for mount in active_mounts(table) {
-        let store = table.in_namespace(&mount.namespace).get("identity/");
-        let Some(store) = store.filter(|_| mount.is_auth()) else {
+        if !mount.is_auth() {
+            continue;
+        }
+        let Some(store) = table.in_namespace(&mount.namespace).get("identity/") else {
             continue;
         };
         let folder = format!(

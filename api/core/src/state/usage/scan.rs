@@ -1,7 +1,6 @@
 //! Paced scans of stored names.
 //!
-//! Invariant: a scan holds one page of names, and no lock or database iterator between two pages. So it is no snapshot: what is written
-//! meanwhile may or may not be counted.
+//! Invariant: a scan holds one page of names, and no lock or database iterator between pages. So it is not a consistent view: concurrent writes may or may not be counted.
 
 use std::time::{Duration, Instant};
 
@@ -9,13 +8,13 @@ use bytes::Bytes;
 
 use crate::storage::{Storage, StorageError};
 
-/// Names that are read at once.
+/// The number of names that are read at once.
 const PAGE_SIZE: usize = 512;
 /// A scan pauses once it has worked for this long.
 const WORK_SLICE: Duration = Duration::from_millis(1);
 /// A pause is this many times as long as the work before it.
 const PAUSE_FACTOR: u32 = 9;
-/// On a busy node, most of a long slice was spent waiting.
+/// Caps the pause, because on a busy node most of a long slice was spent waiting.
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
 /// Reads storage in the background, for about a tenth of the time.
@@ -41,7 +40,7 @@ impl<'a> PacedScanner<'a> {
         }
     }
 
-    /// The stored keys under `folder` that follow `cursor`, which is advanced; empty at the end.
+    /// Returns the stored keys under `folder` that follow `cursor`, and advances it. The result is empty at the end.
     pub(super) async fn next_page(
         &mut self,
         folder: &str,
@@ -63,7 +62,7 @@ impl<'a> PacedScanner<'a> {
         self.count_except(folder, None).await
     }
 
-    /// As [`PacedScanner::count`], but skips the subfolder named `except`.
+    /// Like [`PacedScanner::count`], but skips the subfolder named `except`.
     pub(super) async fn count_except(
         &mut self,
         folder: &str,
@@ -77,7 +76,9 @@ impl<'a> PacedScanner<'a> {
                 .as_ref()
                 .is_some_and(|prefix| key.starts_with(prefix))
         };
-        let (mut count, mut cursor) = (0, None);
+
+        let mut count = 0;
+        let mut cursor = None;
         loop {
             let keys = self.next_page(folder, &mut cursor).await?;
             count += keys.iter().filter(|key| !is_skipped(key)).count();

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 /// The value of every label in the series that adds up all further ones.
 pub const OVERFLOW: &str = "(other)";
-/// Series that a count tells apart while it runs.
+/// The maximum number of distinct series during a count.
 const MAX_TRACKED_SERIES: usize = 50_000;
 
 /// The series of one gauge.
@@ -65,9 +65,10 @@ impl Tally {
 
     /// The label values and the count of each series.
     pub fn series(&self) -> impl Iterator<Item = (Vec<&str>, usize)> {
-        let tracked = self.counts.iter();
-        let tracked =
-            tracked.map(|(values, count)| (values.iter().map(String::as_str).collect(), *count));
+        let tracked = self
+            .counts
+            .iter()
+            .map(|(values, count)| (values.iter().map(String::as_str).collect(), *count));
         let overflow =
             (self.overflow > 0).then(|| (vec![OVERFLOW; self.labels.len()], self.overflow));
         tracked.chain(overflow)

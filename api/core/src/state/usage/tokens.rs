@@ -22,7 +22,7 @@ fn tallies() -> [Tally; 3] {
     ]
 }
 
-/// Decrypts every service token but the root tokens, each of which would take an HSM call.
+/// Counts the service tokens. Decrypts all of them except the root tokens, each of which would take an HSM call.
 pub(super) async fn count(
     scanner: &mut PacedScanner<'_>,
     table: &MountTable,
@@ -37,6 +37,7 @@ pub(super) async fn count(
         by_policy.add(&[&namespace, ROOT_POLICY], root_token_count);
         by_ttl.add(&[ttl_label(0), &namespace], root_token_count);
     }
+
     let mut cursor = None;
     loop {
         let keys = scanner
@@ -49,13 +50,14 @@ pub(super) async fn count(
             scanner.pace().await;
             let entry = match read(storage, key).await {
                 Ok(Some(entry)) => entry,
-                // Revoked meanwhile, or unusable.
+                // The token has just been revoked, or is unusable.
                 Ok(None) | Err(StorageError::Barrier(BarrierError::Damaged)) => continue,
                 Err(error) => return Err(error),
             };
             if entry.is_expired(now_ms) || !table.is_alive(&entry.namespace) {
                 continue;
             }
+
             let namespace = entry.namespace.metric_label();
             let mount = table.route(&entry.path);
             let method = mount.map_or("unknown", |(mount, _)| &mount.kind);
@@ -91,7 +93,7 @@ pub(super) async fn is_policy_stored(
     namespace: &Namespace,
     policy: &str,
 ) -> Result<bool, StorageError> {
-    // A token can name a policy that is no valid path.
+    // A token can name a policy whose name is not a valid path.
     let Ok(key) =
         storage.stored_key(&namespace.storage_path(format!("{POLICIES_FOLDER}/{policy}")))
     else {
@@ -100,7 +102,7 @@ pub(super) async fn is_policy_stored(
     Ok(storage.mod_index(&key).await?.is_some())
 }
 
-/// The smallest of Vault's ranges that holds a TTL; 0 is no expiry.
+/// The smallest of Vault's TTL ranges that contains `seconds`. 0 means no expiry.
 pub(crate) fn ttl_label(seconds: u64) -> &'static str {
     const DAY: u64 = 86_400;
     const RANGES: [(u64, &str); 9] = [
