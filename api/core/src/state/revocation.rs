@@ -202,8 +202,12 @@ fn record_failure(
 
     revocation.attempts = revocation.attempts.saturating_add(1);
     revocation.error = error.to_string().chars().take(MAX_ERROR_CHARS).collect();
+
+    // An internal error is stored only as "internal error", so its cause must be logged. Other
+    // errors are stored with their text, which may name secrets and must stay out of the log.
     tracing::warn!(
         attempts = revocation.attempts,
+        details = internal_cause(error),
         "failed to revoke the secret of a lease; it will be retried"
     );
     batch.put(
@@ -212,6 +216,24 @@ fn record_failure(
         Layer::Barrier,
     );
     Ok(())
+}
+
+/// The cause of an internal error, which is meant for the log and names no secrets.
+fn internal_cause(error: &Failure) -> Option<&str> {
+    if let Failure::Internal(cause) = error {
+        Some(cause)
+    } else {
+        None
+    }
+}
+
+/// The error that a request returns for a failed attempt. [`attempt_revocation`] has logged the
+/// cause of an internal error, so it is removed here, or the HTTP layer would log it again.
+fn without_logged_cause(error: Failure) -> Failure {
+    if internal_cause(&error).is_some() {
+        return Failure::Internal("failed to revoke the secret of a lease".to_owned());
+    }
+    error
 }
 
 async fn commit(storage: &Storage, batch: Batch, deadline: Instant) -> Result<(), ApiError> {
@@ -246,7 +268,14 @@ pub(crate) async fn revoke_due(
         }
 
         let queue_paths = names.into_iter().map(|name| format!("{queue}/{name}"));
-        let outcomes = revoke_concurrently(core, queue_paths.collect(), clock).await?;
+        let outcomes = revoke_concurrently(core, queue_paths.collect(), clock)
+            .await
+            .inspect_err(|error| {
+                // No request waits for this error, so nothing else would log it.
+                if let Some(details) = internal_cause(error) {
+                    tracing::warn!(details, "failed to process a pending revocation");
+                }
+            })?;
         for (_, outcome) in outcomes {
             if let unreachable @ RevocationOutcome::Unreachable(_) = outcome {
                 return Ok(unreachable);
@@ -310,7 +339,7 @@ pub(crate) async fn revoke_one(
         .pop()
     {
         Some((_, RevocationOutcome::Rejected(error) | RevocationOutcome::Unreachable(error))) => {
-            Err(error)
+            Err(without_logged_cause(error))
         }
         Some((_, RevocationOutcome::Revoked)) | None => Ok(()),
     }
@@ -366,7 +395,7 @@ pub(crate) async fn revoke_matching(
     }
 
     match failure {
-        Some(error) if !force => Err(error),
+        Some(error) if !force => Err(without_logged_cause(error)),
         Some(_) | None => Ok(()),
     }
 }
