@@ -71,6 +71,7 @@ fn operation_object(path: &str, id: String, tag: &str, row: &Row) -> Value {
         let mut schema: Map<_, _> = keywords
             .into_iter()
             .flatten()
+            .filter(|(keyword, _)| matches!(keyword.as_str(), "description" | "enum"))
             .map(|(keyword, value)| (keyword.clone(), value.clone()))
             .collect();
         schema.insert("type".to_owned(), "string".into());

@@ -1,4 +1,4 @@
-//! Parses and validates the request bodies that enable or tune a mount. The error messages are the reference server's.
+//! Parses and validates the request bodies that enable or tune a mount. Clients match on fragments of the error messages.
 
 use std::{collections::BTreeMap, mem::take};
 
@@ -215,7 +215,7 @@ fn check_options(kind: &str, options: Option<&BTreeMap<String, String>>) -> Resu
     }
 }
 
-/// Parses `options` as a map of strings. An absent field is an empty map and `null` is `None`, because the reference server distinguishes them.
+/// Parses `options` as a map of strings. An absent field is an empty map and `null` is `None`, because Vault's API distinguishes them.
 fn parse_options(fields: &RawMountFields) -> Result<Option<BTreeMap<String, String>>, ApiError> {
     let options = match fields.get("options") {
         None => return Ok(Some(BTreeMap::new())),

@@ -1,4 +1,4 @@
-//! `sys/remount`: moves an engine or auth method to another path. Its data stays in place, so the move completes within the request. Clients still poll its status, as they do with the reference server.
+//! `sys/remount`: moves an engine or auth method to another path. Its data stays in place, so the move completes within the request. Clients still poll its status, as they do with Vault.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

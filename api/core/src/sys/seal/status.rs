@@ -371,7 +371,7 @@ impl InitRequest {
     }
 }
 
-/// Validates the parameters of an initialization. The error messages are the reference server's.
+/// Validates the parameters of an initialization. Clients match on fragments of the error messages.
 fn validate_init(
     params: &InitRequest,
     seal_type: &str,

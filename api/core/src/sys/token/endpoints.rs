@@ -1,6 +1,6 @@
 //! `auth/token/…`: the endpoints that create, look up, renew and revoke tokens.
 //!
-//! Source: responses recorded from the reference server.
+//! Source: the recorded responses in `api/tests/vectors`.
 
 use std::sync::{Arc, LazyLock};
 

@@ -4,7 +4,7 @@
 //!
 //! With `revoke_others`, all other root tokens and their child tokens and leases are revoked before the new token is returned, because one of them may be compromised.
 //!
-//! Source: responses recorded from the reference server.
+//! Source: the recorded responses in `api/tests/vectors`.
 
 use base64::{
     Engine as _,

@@ -150,7 +150,7 @@ async fn require_share_threshold(cx: SysContext<'_>) -> Result<usize, Failure> {
     }
 }
 
-/// Validates a number of shares and a threshold. The error messages are the reference server's.
+/// Validates a number of shares and a threshold. Clients match on fragments of the error messages.
 pub(super) fn validate_sharing(shares: u32, threshold: u32) -> Result<ShamirConfig, &'static str> {
     let Ok(shares) = u8::try_from(shares) else {
         return Err("shares must be less than 256");

@@ -7,7 +7,7 @@
 //! - With `require_verification`, that command waits until a threshold of new shares has been submitted, so they cannot be lost before they become valid.
 //! - The new key is in the leader's memory only until then, and is never in a response.
 //!
-//! Source: responses recorded from the reference server.
+//! Source: the recorded responses in `api/tests/vectors`.
 
 use std::collections::BTreeMap;
 
