@@ -1,6 +1,6 @@
-//! Small parts of what is signed, in DER: object identifiers, names, times, extensions.
+//! DER encoding of the parts of certificates, CSRs and CRLs: object identifiers, names, times and extensions.
 //!
-//! Invariant: `yasna` panics when it is given what cannot be encoded, so whatever a client can choose is checked here first.
+//! Invariant: `yasna` panics on a value that cannot be encoded, so every value that a client can choose is checked here first.
 
 use std::net::IpAddr;
 
@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use strongroom_kit::Failure;
 use yasna::{DERWriter, DERWriterSeq, Tag, construct_der, models::ObjectIdentifier, tags};
 
-/// An object identifier that is known here.
+/// The arcs of an object identifier (OID) that is known at compile time.
 pub(crate) type StaticOid = &'static [u64];
 
 pub(crate) const COMMON_NAME: StaticOid = &[2, 5, 4, 3];
@@ -47,28 +47,29 @@ pub(crate) fn to_oid(id: StaticOid) -> ObjectIdentifier {
     ObjectIdentifier::from_slice(id)
 }
 
-/// `1.3.6.1` as an identifier that can be encoded; `None`: it is none.
+/// Parses a dotted OID such as `1.3.6.1`. Returns `None` if it is malformed or cannot be encoded.
 pub(crate) fn parse_oid(text: &str) -> Option<ObjectIdentifier> {
     let arcs: Option<Vec<u64>> = text.split('.').map(|arc| arc.parse().ok()).collect();
     let arcs = arcs?;
-    let (first, second) = (*arcs.first()?, *arcs.get(1)?);
+    let first = *arcs.first()?;
+    let second = *arcs.get(1)?;
     let is_valid = first < 3 && (first == 2 || second < 40) && arcs.len() <= 32;
-    // Beyond that the first two do not fit into one number.
+    // The first two arcs are encoded as one number, which larger values could overflow.
     let fits = arcs.iter().all(|arc| *arc <= u64::from(u32::MAX));
     (is_valid && fits).then(|| ObjectIdentifier::new(arcs))
 }
 
-/// A sequence.
+/// Encodes a DER `SEQUENCE`.
 pub(crate) fn sequence(write: impl FnOnce(&mut DERWriterSeq<'_>)) -> Vec<u8> {
     construct_der(|der| der.write_sequence(write))
 }
 
-/// The parts of a subject, in the order in which they are written. An empty value is left out.
+/// The attributes of a distinguished name, in the order in which they are encoded. Empty values are omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DistinguishedName(pub(crate) Vec<(StaticOid, Vec<String>)>);
 
 impl DistinguishedName {
-    /// Whether it has no attribute.
+    /// Whether the name has no attribute with a value.
     pub(crate) fn is_empty(&self) -> bool {
         let mut values = self.0.iter().flat_map(|(_, values)| values);
         values.all(String::is_empty)
@@ -95,7 +96,7 @@ impl DistinguishedName {
         Self(attributes)
     }
 
-    /// A name. Values of one kind share a set, as in certificates that Vault makes.
+    /// Encodes the name. Values of one attribute type share a `SET`, as in certificates that Vault issues.
     pub(crate) fn to_der(&self) -> Vec<u8> {
         sequence(|name| {
             for (attribute_oid, values) in &self.0 {
@@ -117,7 +118,7 @@ impl DistinguishedName {
     }
 }
 
-/// The simplest type of string that can hold it.
+/// Writes a `PrintableString` if the text allows it, and a `UTF8String` otherwise.
 fn write_directory_string(der: DERWriter<'_>, text: &str) {
     let is_printable = |byte: u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?".contains(&byte);
     if text.bytes().all(is_printable) {
@@ -129,11 +130,11 @@ fn write_directory_string(der: DERWriter<'_>, text: &str) {
     }
 }
 
-/// First seconds of the years between which a time has the short form.
+/// Times from the start of 1950 until the start of 2050 are encoded as `UTCTime`.
 const YEAR_1950_UNIX_SECS: i64 = -631_152_000;
 const YEAR_2050_UNIX_SECS: i64 = 2_524_608_000;
 
-/// Nothing later than the year 9999 has a form; its end means that there is none (RFC 5280 §4.1.2.5).
+/// A time after the year 9999 cannot be encoded. It becomes the last second of that year, which means no expiration (RFC 5280 §4.1.2.5).
 fn format_time(seconds: i64, pattern: &str) -> String {
     match Timestamp::from_second(seconds) {
         Ok(time) => time.strftime(pattern).to_string(),
@@ -141,7 +142,7 @@ fn format_time(seconds: i64, pattern: &str) -> String {
     }
 }
 
-/// A time: seconds since the Unix epoch. From 1950 to 2049 in the short form, as RFC 5280 wants it.
+/// Writes a time given in seconds since the Unix epoch. As RFC 5280 requires, it is a `UTCTime` from 1950 to 2049, and a `GeneralizedTime` otherwise.
 pub(crate) fn write_time(der: DERWriter<'_>, seconds: i64) {
     if !(YEAR_1950_UNIX_SECS..YEAR_2050_UNIX_SECS).contains(&seconds) {
         return write_generalized_time(der, seconds);
@@ -150,7 +151,7 @@ pub(crate) fn write_time(der: DERWriter<'_>, seconds: i64) {
     der.write_tagged_implicit(tags::TAG_UTCTIME, |der| der.write_bytes(text.as_bytes()));
 }
 
-/// The same, always in the long form.
+/// Writes a `GeneralizedTime`, given in seconds since the Unix epoch.
 pub(crate) fn write_generalized_time(der: DERWriter<'_>, seconds: i64) {
     let text = format_time(seconds, "%Y%m%d%H%M%SZ");
     der.write_tagged_implicit(tags::TAG_GENERALIZEDTIME, |der| {
@@ -158,12 +159,12 @@ pub(crate) fn write_generalized_time(der: DERWriter<'_>, seconds: i64) {
     });
 }
 
-/// An extension of a certificate, a request or a list.
+/// An extension of a certificate, a CSR or a CRL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DerExtension {
     pub(crate) oid: ObjectIdentifier,
     pub(crate) critical: bool,
-    /// DER.
+    /// The DER-encoded value.
     pub(crate) value: Vec<u8>,
 }
 
@@ -187,7 +188,7 @@ impl DerExtension {
     }
 }
 
-/// A list of extensions.
+/// Encodes a `SEQUENCE` of extensions.
 pub(crate) fn encode_extensions(extensions: &[DerExtension]) -> Vec<u8> {
     sequence(|der| {
         for extension in extensions {
@@ -196,7 +197,7 @@ pub(crate) fn encode_extensions(extensions: &[DerExtension]) -> Vec<u8> {
     })
 }
 
-/// The attributes of a certificate request, as `[0]` of it: what extensions it asks for.
+/// Writes the `[0]` attributes of a CSR, with an `extensionRequest` attribute if there are extensions.
 pub(crate) fn write_extension_request(der: DERWriter<'_>, requested_extensions: &[DerExtension]) {
     der.write_tagged_implicit(Tag::context(0), |der| {
         der.write_set_of(|set| {
@@ -214,19 +215,19 @@ pub(crate) fn write_extension_request(der: DERWriter<'_>, requested_extensions: 
     });
 }
 
-/// Names besides the subject.
+/// Subject alternative names (SANs).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SubjectAltNames {
     pub(crate) dns: Vec<String>,
     pub(crate) emails: Vec<String>,
     pub(crate) ips: Vec<IpAddr>,
     pub(crate) uris: Vec<String>,
-    /// Type and value.
+    /// The type OID and UTF-8 value of each `otherName`.
     pub(crate) other_names: Vec<(ObjectIdentifier, String)>,
 }
 
 impl SubjectAltNames {
-    /// `None`: there are none.
+    /// Encodes the SAN extension. Returns `None` if there are no names.
     pub(crate) fn to_extension(&self, critical: bool) -> Result<Option<DerExtension>, Failure> {
         let Self {
             dns,
@@ -243,12 +244,14 @@ impl SubjectAltNames {
         {
             return Ok(None);
         }
+
         let mut texts = dns.iter().chain(emails).chain(uris);
         if !texts.all(|text| text.is_ascii()) {
             return Err(Failure::bad_request(
                 "SANs must contain only ASCII characters",
             ));
         }
+
         let value = sequence(|der| {
             for (id, text) in others {
                 der.next().write_tagged_implicit(Tag::context(0), |der| {
@@ -278,12 +281,12 @@ impl SubjectAltNames {
     }
 }
 
-/// `[tag] bytes`.
+/// Writes `bytes` with the implicit context-specific tag `[tag]`.
 pub(crate) fn write_tagged_bytes(der: DERWriter<'_>, tag: u64, bytes: &[u8]) {
     der.write_tagged_implicit(Tag::context(tag), |der| der.write_bytes(bytes));
 }
 
-/// Bits of a key usage, the first in the highest place.
+/// The key usage extension. Bit 0 of RFC 5280, `digitalSignature`, is the most significant bit of `usage`.
 pub(crate) fn key_usage(usage: u16) -> DerExtension {
     let len = 16 - usize::try_from(usage.trailing_zeros()).unwrap_or_default();
     let [high, low] = usage.to_be_bytes();
@@ -292,7 +295,7 @@ pub(crate) fn key_usage(usage: u16) -> DerExtension {
     DerExtension::new(KEY_USAGE, true, value)
 }
 
-/// `ca`: whether it is an authority, and how many may follow it.
+/// The basic constraints extension. `ca` is `None` for a leaf certificate; for a CA it holds the optional maximum path length.
 pub(crate) fn basic_constraints(ca: Option<Option<u32>>) -> DerExtension {
     let value = sequence(|der| {
         if let Some(path_length) = ca {
@@ -305,13 +308,13 @@ pub(crate) fn basic_constraints(ca: Option<Option<u32>>) -> DerExtension {
     DerExtension::new(BASIC_CONSTRAINTS, true, value)
 }
 
-/// The key that signs.
+/// The authority key identifier extension, which identifies the signing key.
 pub(crate) fn authority_key_id(id: &[u8]) -> DerExtension {
     let value = sequence(|der| write_tagged_bytes(der.next(), 0, id));
     DerExtension::new(AUTHORITY_KEY_ID, false, value)
 }
 
-/// Where its issuer, and word about its revocation, are found.
+/// The Authority Information Access (AIA) extension: URLs of OCSP responders and of the issuer's certificate.
 pub(crate) fn authority_info_access(ocsp: &[String], issuers: &[String]) -> DerExtension {
     let value = sequence(|der| {
         for (access_method, urls) in [(OCSP_ACCESS, ocsp), (CA_ISSUERS_ACCESS, issuers)] {
@@ -326,7 +329,7 @@ pub(crate) fn authority_info_access(ocsp: &[String], issuers: &[String]) -> DerE
     DerExtension::new(AUTHORITY_INFO_ACCESS, false, value)
 }
 
-/// Where lists of revoked certificates are. `id`: of complete ones, or of deltas.
+/// An extension with CRL URLs. `id` is [`CRL_DISTRIBUTION_POINTS`] for complete CRLs, or [`FRESHEST_CRL`] for delta CRLs.
 pub(crate) fn crl_distribution_points(id: StaticOid, urls: &[String]) -> DerExtension {
     let value = sequence(|der| {
         for url in urls {
@@ -346,9 +349,9 @@ pub(crate) fn crl_distribution_points(id: StaticOid, urls: &[String]) -> DerExte
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CertificatePolicy {
     pub(crate) oid: ObjectIdentifier,
-    /// Where it can be read.
+    /// URL of the certification practice statement (CPS). Empty if there is none.
     pub(crate) cps_uri: String,
-    /// A word about it.
+    /// Text of the user notice. Empty if there is none.
     pub(crate) user_notice: String,
 }
 
@@ -383,7 +386,7 @@ pub(crate) fn certificate_policies(policies: &[CertificatePolicy]) -> DerExtensi
     DerExtension::new(CERTIFICATE_POLICIES, false, value)
 }
 
-/// What a key may be used for besides.
+/// The extended key usage extension.
 pub(crate) fn ext_key_usage(usages: &[ObjectIdentifier]) -> DerExtension {
     let value = sequence(|der| {
         for usage in usages {

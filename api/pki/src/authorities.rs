@@ -1,9 +1,9 @@
-//! The issuers and keys of a mount as they are stored, and finding the one that a request means.
+//! The stored issuers and keys of a mount, and the resolution of references to them.
 //!
 //! Invariants
-//! - A key's secret is a value of its own, behind the HSM's layer; everything else about it is not secret.
-//! - Names are unique: the register has all of them, and every change of issuers or keys writes it.
-//! - Who signs reads three values, however many issuers, keys and certificates there are.
+//! - A private key is a separate, seal-wrapped record. The key's metadata is not secret.
+//! - Names are unique: the registry holds all of them, and every change of issuers or keys writes it.
+//! - Loading a signing issuer reads three records, however many issuers, keys and certificates there are.
 
 use std::collections::BTreeMap;
 
@@ -23,19 +23,19 @@ use crate::{
     x509,
 };
 
-/// Which issuers and keys there are.
+/// The IDs and names of a mount's issuers and keys, and their defaults.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PkiRegistry {
-    /// Id; empty: none.
+    /// ID of the default issuer. Empty if there is none.
     pub(crate) default_issuer: String,
     /// Whether a new issuer becomes the default one.
     pub(crate) default_follows_latest_issuer: bool,
-    /// Id; empty: none.
+    /// ID of the default key. Empty if there is none.
     pub(crate) default_key: String,
-    /// Names by id; most have none.
+    /// Issuer names by ID. The name of an unnamed issuer is empty.
     pub(crate) issuers: BTreeMap<String, String>,
-    /// The same.
+    /// Key names by ID. The name of an unnamed key is empty.
     pub(crate) keys: BTreeMap<String, String>,
 }
 
@@ -43,7 +43,7 @@ impl StoredRecord for PkiRegistry {
     const FOLDER: &str = "register";
 }
 
-/// What everybody calls the one that is meant if nothing is said.
+/// The reference to the default issuer or key. An empty reference means the same.
 pub(crate) const DEFAULT_REF: &str = "default";
 
 impl PkiRegistry {
@@ -55,7 +55,7 @@ impl PkiRegistry {
         cx.store.put("", self)
     }
 
-    /// Id of the issuer with this id or name, or of the default one.
+    /// Resolves an ID, a name or `default` to an issuer ID. Fails with `BadRequest` if there is no such issuer.
     pub(crate) fn resolve_issuer(&self, issuer_ref: &str) -> Result<&str, Failure> {
         if matches!(issuer_ref, "" | DEFAULT_REF) {
             return match self.default_issuer.as_str() {
@@ -71,7 +71,7 @@ impl PkiRegistry {
         })
     }
 
-    /// The same for keys.
+    /// Resolves an ID, a name or `default` to a key ID. Fails with `BadRequest` if there is no such key.
     pub(crate) fn resolve_key(&self, key_ref: &str) -> Result<&str, Failure> {
         if matches!(key_ref, "" | DEFAULT_REF) {
             return match self.default_key.as_str() {
@@ -92,7 +92,7 @@ fn find_id<'r>(names_by_id: &'r BTreeMap<String, String>, reference: &str) -> Op
     entry.map(|(id, _)| id.as_str())
 }
 
-/// Refuses a name that is taken, by another than `own`, or cannot be one. `what`: `issuer` or `key`.
+/// Rejects a name that is reserved, invalid, or used by an entry other than `own_id`. `noun` is `issuer` or `key`, for error messages.
 pub(crate) fn check_name(
     names_by_id: &BTreeMap<String, String>,
     name: &str,
@@ -129,41 +129,41 @@ pub(crate) const ISSUER_USAGES: [&str; 4] = [
     "read-only",
 ];
 
-/// What becomes of a certificate that would outlive its issuer.
+/// What happens to a certificate that would expire after its issuer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum LeafNotAfterBehavior {
-    /// It is refused.
+    /// The request is rejected.
     #[default]
     Err,
-    /// It ends with its issuer.
+    /// The certificate is shortened, so that it expires with its issuer.
     Truncate,
-    /// It is made.
+    /// The certificate is issued as requested.
     Permit,
-    /// It is refused, also if it is a CA's or comes from ACME. Needs feature level 2.
+    /// The request is rejected, even for a CA or ACME certificate. Needs feature level 2.
     #[serde(rename = "always_enforce_err")]
     AlwaysEnforceErr,
 }
 
-/// An authority: a certificate, and mostly the key to it.
+/// A stored issuer: a CA certificate, its settings, and usually a reference to its key.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PkiIssuer {
-    /// DER, in base64.
+    /// The DER-encoded certificate, in base64.
     pub(crate) certificate: String,
-    /// Id; empty: the key is elsewhere.
+    /// ID of the issuer's key. Empty if the key is not in this mount.
     pub(crate) key_id: String,
-    /// Names the list of revoked certificates that it signs. Issuers with the same name and key share one.
+    /// ID of the issuer's CRL. Issuers with the same subject and key share one: see [`compute_crl_id`].
     pub(crate) crl: String,
-    /// Ids, from itself to its root, as far as they are here.
+    /// Issuer IDs from this issuer up to its root, as far as the mount has them.
     pub(crate) chain: Vec<String>,
-    /// Ids that an operator has said instead.
+    /// Issuer IDs that an operator has set to replace `chain`. Empty if there are none.
     pub(crate) manual_chain: Vec<String>,
     pub(crate) leaf_not_after: LeafNotAfterBehavior,
     pub(crate) usage: Vec<String>,
-    /// Empty: what fits the key.
+    /// Signature algorithm for CRLs and OCSP responses. Empty selects the key's default.
     pub(crate) revocation_signature_algorithm: String,
-    /// Milliseconds since the Unix epoch; 0: it is not revoked.
+    /// Revocation time, in milliseconds since the Unix epoch. 0 if the issuer is not revoked.
     pub(crate) revoked_at: u64,
     pub(crate) urls: PkiUrlsConfig,
 }
@@ -179,7 +179,7 @@ impl PkiIssuer {
             .map_err(|_| Failure::Internal("a stored issuer is malformed".to_owned()))
     }
 
-    /// PEM with the newline at its end.
+    /// The certificate in PEM format, with a trailing newline.
     pub(crate) fn certificate_pem(&self) -> Result<String, Failure> {
         Ok(x509::encode_pem("CERTIFICATE", &self.certificate_der()?))
     }
@@ -197,14 +197,14 @@ impl PkiIssuer {
     }
 }
 
-/// A key without its secret.
+/// The public part of an issuer key.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PkiKeyMetadata {
     /// `rsa`, `ec` or `ed25519`.
     pub(crate) kind: String,
     pub(crate) bits: u32,
-    /// DER of its `SubjectPublicKeyInfo`, in base64.
+    /// The DER-encoded `SubjectPublicKeyInfo`, in base64.
     pub(crate) public: String,
 }
 
@@ -213,7 +213,7 @@ impl StoredRecord for PkiKeyMetadata {
 }
 
 impl PkiKeyMetadata {
-    /// Names it in certificates; empty: it is malformed.
+    /// The subject key identifier in colon-separated hexadecimal. Empty if the stored key is malformed.
     pub(crate) fn subject_key_id(&self) -> String {
         let der = BASE64_STANDARD.decode(&self.public).unwrap_or_default();
         SubjectPublicKeyInfo::from_der(&der).map_or_else(
@@ -229,7 +229,7 @@ struct PkiKeySecret {
     bits: u32,
     /// PKCS#8, in base64; empty for a managed key.
     key: Secret,
-    /// Id of the managed key.
+    /// ID of the managed key, if the private key is in an HSM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     managed: Option<String>,
 }
@@ -239,7 +239,7 @@ impl StoredRecord for PkiKeySecret {
     const WRAPPED: bool = true;
 }
 
-/// Stores a key, unless it is there. Returns its id, and whether it is new.
+/// Stores a key, unless the mount already has it. Returns its ID, and whether it is new.
 pub(crate) async fn store_key_if_new(
     cx: Cx<'_>,
     registry: &mut PkiRegistry,
@@ -254,12 +254,14 @@ pub(crate) async fn store_key_if_new(
                 && load_managed_key_id(cx, id).await?.as_deref() != key.managed_id()
             {
                 return Err(Failure::bad_request(
-                    "this mount already has the same key, but not as this managed key; use another mount",
+                    "this mount already has the same key, but not as this managed key; use another \
+                     mount",
                 ));
             }
             return Ok((id.clone(), false));
         }
     }
+
     check_name(&registry.keys, name, "", "key")?;
     let id = random::uuid()?;
     put_key(cx, &id, key)?;
@@ -270,11 +272,12 @@ pub(crate) async fn store_key_if_new(
     Ok((id, true))
 }
 
-/// Stores a key and its secret. The caller adds it to the register.
+/// Stores the metadata and the private part of a key. The caller adds it to the registry.
 pub(crate) fn put_key(cx: Cx<'_>, id: &str, key: &PkiPrivateKey) -> Result<(), Failure> {
     let public = BASE64_STANDARD.encode(key.public_key_der()?);
-    let kind = key.key_type();
-    let (kind, bits) = (kind.name().to_owned(), kind.bits());
+    let key_type = key.key_type();
+    let kind = key_type.name().to_owned();
+    let bits = key_type.bits();
     let secret = PkiKeySecret {
         kind: kind.clone(),
         bits,
@@ -288,7 +291,7 @@ pub(crate) fn put_key(cx: Cx<'_>, id: &str, key: &PkiPrivateKey) -> Result<(), F
     cx.store.put(id, &PkiKeyMetadata { kind, bits, public })
 }
 
-/// Removes a key and its secret.
+/// Removes the metadata and the private part of a key, and its entry in `registry`.
 pub(crate) fn remove_key(cx: Cx<'_>, registry: &mut PkiRegistry, id: &str) {
     cx.store.remove::<PkiKeyMetadata>(id);
     cx.store.remove::<PkiKeySecret>(id);
@@ -298,13 +301,13 @@ pub(crate) fn remove_key(cx: Cx<'_>, registry: &mut PkiRegistry, id: &str) {
     }
 }
 
-/// Id of the managed key that the key with this id stands for, if it does.
+/// The ID of the managed key behind the issuer key `id`. `None` for a software key.
 pub(crate) async fn load_managed_key_id(cx: Cx<'_>, id: &str) -> Result<Option<String>, Failure> {
     let secret = cx.store.get::<PkiKeySecret>(id).await?;
     Ok(secret.and_then(|secret| secret.managed))
 }
 
-/// The private key with this id.
+/// Loads the private key with this ID.
 pub(crate) async fn load_private_key(cx: Cx<'_>, id: &str) -> Result<PkiPrivateKey, Failure> {
     let secret = cx.store.get::<PkiKeySecret>(id).await?;
     let secret =
@@ -318,17 +321,16 @@ pub(crate) async fn load_private_key(cx: Cx<'_>, id: &str) -> Result<PkiPrivateK
     PkiPrivateKey::from_stored(&secret.kind, secret.bits, &der)
 }
 
-/// An issuer that can sign.
+/// An issuer together with its private key.
 pub(crate) struct SigningIssuer {
     pub(crate) id: String,
     pub(crate) issuer: PkiIssuer,
-    /// Its certificate.
     pub(crate) certificate_der: Vec<u8>,
     pub(crate) key: PkiPrivateKey,
 }
 
 impl SigningIssuer {
-    /// The issuer that `reference` means, if it may be used so. The error is Vault's.
+    /// Loads the issuer that `issuer_ref` resolves to, if it has `usage` and its key is in this mount. The errors follow Vault's.
     pub(crate) async fn load(cx: Cx<'_>, issuer_ref: &str, usage: &str) -> Result<Self, Failure> {
         let registry = PkiRegistry::load(cx).await?;
         let id = registry.resolve_issuer(issuer_ref).map_err(|reason| {
@@ -337,9 +339,11 @@ impl SigningIssuer {
             ))
         })?;
         let issuer = cx.store.get_or_not_found::<PkiIssuer>(id).await?;
+
         if !issuer.has_usage(usage) {
             return Err(Failure::bad_request_multierror(&format!(
-                "error fetching CA certificate: issuer {id} may not be used for {usage}, only for {}",
+                "error fetching CA certificate: issuer {id} may not be used for {usage}, only for \
+                 {}",
                 issuer.effective_usages().join(",")
             )));
         }
@@ -348,6 +352,7 @@ impl SigningIssuer {
                 "error fetching CA certificate: the key of issuer {id} is not in this mount"
             )));
         }
+
         Ok(Self {
             id: id.to_owned(),
             certificate_der: issuer.certificate_der()?,
@@ -356,19 +361,19 @@ impl SigningIssuer {
         })
     }
 
-    /// How it signs lists and answers about revoked certificates.
+    /// The signature scheme for CRLs and OCSP responses.
     pub(crate) fn revocation_scheme(&self) -> PkiSignatureScheme {
         PkiSignatureScheme::from_name(&self.issuer.revocation_signature_algorithm)
             .filter(|scheme| self.key.supports(*scheme))
             .unwrap_or_else(|| self.key.signature_scheme(0, false))
     }
 
-    /// Certificates from itself to its root, as far as they are here, in DER.
+    /// The DER-encoded CA chain from this issuer up to its root, as far as the mount has it, or the `manual_chain` if one is set.
     pub(crate) async fn chain_der(&self, cx: Cx<'_>) -> Result<Vec<Vec<u8>>, Failure> {
         self.load_certificates(cx, chain_ids(&self.issuer)).await
     }
 
-    /// As [`SigningIssuer::chain`], whatever `manual_chain` leaves out.
+    /// Like [`SigningIssuer::chain_der`], but ignores `manual_chain`, which may omit CAs.
     pub(crate) async fn computed_chain_der(&self, cx: Cx<'_>) -> Result<Vec<Vec<u8>>, Failure> {
         self.load_certificates(cx, &self.issuer.chain).await
     }
@@ -393,7 +398,7 @@ fn chain_ids(issuer: &PkiIssuer) -> &[String] {
     }
 }
 
-/// The same as [`SigningIssuer::chain`] for whoever need not sign, in PEM.
+/// Like [`SigningIssuer::chain_der`], but in PEM format and without loading the private key.
 pub(crate) async fn chain_pem(cx: Cx<'_>, issuer: &PkiIssuer) -> Result<Vec<String>, Failure> {
     let mut chain = Vec::new();
     for id in chain_ids(issuer) {
@@ -404,7 +409,7 @@ pub(crate) async fn chain_pem(cx: Cx<'_>, issuer: &PkiIssuer) -> Result<Vec<Stri
     Ok(chain)
 }
 
-/// Stores an issuer, unless it is there. Returns its id, and whether it is new.
+/// Stores an issuer, unless the mount already has it. Returns its ID, and whether it is new.
 pub(crate) async fn store_issuer_if_new(
     cx: Cx<'_>,
     registry: &mut PkiRegistry,
@@ -419,14 +424,17 @@ pub(crate) async fn store_issuer_if_new(
             return Ok((id.clone(), false));
         }
     }
+
     let parsed = x509::parse_certificate(der)?;
     x509::check_subject_and_key(parsed.subject(), parsed.public_key())?;
     if x509::ca_path_length(&parsed).is_none() {
         return Err(Failure::bad_request(
-            "Refusing to import non-CA certificate; the certificate's basic constraints must say that it is a CA",
+            "Refusing to import non-CA certificate; the certificate's basic constraints must say \
+             that it is a CA",
         ));
     }
     check_name(&registry.issuers, name, "", "issuer")?;
+
     let id = random::uuid()?;
     let mut issuer = PkiIssuer {
         certificate,
@@ -437,6 +445,7 @@ pub(crate) async fn store_issuer_if_new(
     if !x509::may_sign_crls(&parsed) {
         issuer.usage.retain(|usage| usage != "crl-signing");
     }
+
     if registry.issuers.is_empty() {
         cert_store::skip_backfill_if_empty(cx).await?;
     }
@@ -445,7 +454,7 @@ pub(crate) async fn store_issuer_if_new(
     Ok((id, true))
 }
 
-/// Marks an imported issuer as revoked if this mount has revoked its certificate. `register` must have the rest of its bundle.
+/// Marks an imported issuer as revoked if this mount has revoked its certificate. `registry` must contain the rest of its bundle.
 pub(crate) async fn restore_revocation(
     cx: Cx<'_>,
     registry: &PkiRegistry,
@@ -458,6 +467,7 @@ pub(crate) async fn restore_revocation(
     let Some(revocation) = cx.store.get::<CertificateRevocation>(&serial).await? else {
         return Ok(());
     };
+
     // Another CA may have used the same serial number.
     let is_same_certificate = match find_issuer_for_crl(cx, registry, &revocation.crl).await? {
         Some((_, parent)) => x509::is_signed_by(
@@ -474,7 +484,7 @@ pub(crate) async fn restore_revocation(
     Ok(())
 }
 
-/// The first of the issuers that share `crl`, and its ID.
+/// The first of the issuers that share the CRL `crl_id`, and its ID.
 pub(crate) async fn find_issuer_for_crl(
     cx: Cx<'_>,
     registry: &PkiRegistry,
@@ -489,7 +499,7 @@ pub(crate) async fn find_issuer_for_crl(
     Ok(None)
 }
 
-/// Name and key of an authority, as one word.
+/// The ID of a CA's CRL: a truncated hash of its subject and public key.
 pub(crate) fn compute_crl_id(certificate: &X509Certificate<'_>) -> String {
     use aws_lc_rs::digest::{SHA256, digest};
     let subject_and_key = [
@@ -505,7 +515,7 @@ pub(crate) fn compute_crl_id(certificate: &X509Certificate<'_>) -> String {
     )
 }
 
-/// After issuers or keys have come or gone: who has which key, and who follows whom. Also sees to the default issuer; `latest` is a new one.
+/// Recomputes the key and the CA chain of every issuer, after issuers or keys were added or removed. `new_issuer_id` becomes the default issuer if there is none, or if the default follows the latest issuer.
 pub(crate) async fn relink_issuers(
     cx: Cx<'_>,
     registry: &mut PkiRegistry,
@@ -516,6 +526,7 @@ pub(crate) async fn relink_issuers(
         let key = cx.store.get::<PkiKeyMetadata>(id).await?;
         key_ids_by_public_key.extend(key.map(|key| (key.public, id.clone())));
     }
+
     let mut issuers = Vec::new();
     for id in registry.issuers.keys() {
         if let Some(issuer) = cx.store.get::<PkiIssuer>(id).await? {
@@ -530,6 +541,7 @@ pub(crate) async fn relink_issuers(
         build_chains(&ders)
     })
     .await??;
+
     for ((id, der, issuer), chain) in issuers.iter().zip(chains) {
         let certificate = x509::parse_certificate(der)?;
         let public = BASE64_STANDARD.encode(certificate.public_key().raw);
@@ -546,6 +558,7 @@ pub(crate) async fn relink_issuers(
             cx.store.put(id, &issuer)?;
         }
     }
+
     if let Some(new_issuer_id) = new_issuer_id {
         let is_first = registry.default_issuer.is_empty();
         if is_first || registry.default_follows_latest_issuer {
@@ -555,10 +568,10 @@ pub(crate) async fn relink_issuers(
     Ok(())
 }
 
-/// Issuers from which verifying who has signed whom is heavy work.
+/// The number of issuers from which building their chains runs in the CPU pool.
 const MIN_ISSUERS_FOR_CPU_POOL: usize = 16;
 
-/// The chain of each of these issuers, which are IDs with certificates.
+/// Builds the chain of each issuer, given as its ID and DER-encoded certificate.
 fn build_chains(issuers: &[(String, Vec<u8>)]) -> Result<Vec<Vec<String>>, Failure> {
     let parsed: Vec<_> = issuers
         .iter()
@@ -570,7 +583,7 @@ fn build_chains(issuers: &[(String, Vec<u8>)]) -> Result<Vec<Vec<String>>, Failu
     Ok(chains.collect())
 }
 
-/// Ids from `id` upwards: after each those that have signed it. Cross-signed ones have several.
+/// Issuer IDs from `id` up to its roots, breadth first. A cross-signed issuer has several parents.
 fn build_chain(
     id: &str,
     certificate: &X509Certificate<'_>,
@@ -590,7 +603,7 @@ fn build_chain(
     chain
 }
 
-/// What certificates of an issuer name: its own addresses if it has some, else the mount's.
+/// The URLs for certificates of an issuer, with templates expanded: the issuer's own if it has any, otherwise the mount's.
 pub(crate) async fn effective_urls(
     cx: Cx<'_>,
     id: &str,
@@ -604,6 +617,7 @@ pub(crate) async fn effective_urls(
     if !urls.enable_templating {
         return Ok(urls);
     }
+
     let cluster = cx
         .store
         .get::<PkiClusterConfig>("")
@@ -614,7 +628,8 @@ pub(crate) async fn effective_urls(
             let expanded = expand_url_template(url, id, &cluster);
             if !is_url(&expanded) {
                 return Err(Failure::BadRequest(format!(
-                    "error validating AIA URL information: a template in {field} does not expand to a valid URL; see config/cluster"
+                    "error validating AIA URL information: a template in {field} does not expand \
+                     to a valid URL; see config/cluster"
                 )));
             }
             *url = expanded;
@@ -630,7 +645,7 @@ fn expand_url_template(template: &str, issuer_id: &str, cluster: &PkiClusterConf
         .replace("{{cluster_aia_path}}", &cluster.aia_path)
 }
 
-/// The issuer that the path names, if it names one.
+/// The issuer reference in a request path that starts with `issuer/`.
 pub(crate) fn issuer_in_path<'a>(cx: Cx<'a>) -> Option<&'a str> {
     let rest = cx.request.path.strip_prefix("issuer/")?;
     rest.split('/').next()

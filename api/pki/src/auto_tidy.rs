@@ -13,7 +13,7 @@ use crate::{acme, tidy, tidy_settings::PkiAutoTidyConfig};
 /// How often the leader checks whether automatic tidying is due.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Reads the settings.
+/// Reads the automatic tidy settings.
 pub(crate) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     cx.store
         .get::<PkiAutoTidyConfig>("")
@@ -22,7 +22,7 @@ pub(crate) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure>
         .to_response()
 }
 
-/// Changes the settings that the request names.
+/// Updates the automatic tidy settings that the request contains.
 pub(crate) async fn update_config(
     cx: Cx<'_>,
     change: PartialUpdate<PkiAutoTidyConfig>,
@@ -33,6 +33,7 @@ pub(crate) async fn update_config(
         .await?
         .unwrap_or_default();
     let mut config = change.apply_to(Some(old.clone()))?;
+
     if change.has_field("safety_buffer") && !change.has_field("revoked_safety_buffer") {
         if old.revoked_safety_buffer == old.safety_buffer {
             config.revoked_safety_buffer = config.safety_buffer;
@@ -42,6 +43,7 @@ pub(crate) async fn update_config(
         }
     }
     config.validate()?;
+
     let mut warnings = Vec::new();
     if cx.store.feature_level() < Feature::VaultSettings.level() {
         warnings = config.clear_level_2_settings();
@@ -61,10 +63,10 @@ impl StoredRecord for LastAutoTidyTime {
     const FOLDER: &str = "auto-tidy";
 }
 
-/// How long one poll removes certificates. Its `now_ms` stands still, and a CRL's `Last-Modified` is at most 300 seconds later than that.
+/// How long one poll may remove certificates. Its `now_ms` does not advance, and a CRL's `Last-Modified` is at most 300 seconds later than that.
 const MAX_POLL_DURATION: Duration = Duration::from_secs(200);
 
-/// The leader's periodic work.
+/// The leader's periodic task: removes expired ACME nonces, resumes a pending tidy, and runs automatic tidy.
 pub(crate) async fn run_periodic_tasks(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let deadline = Instant::now() + MAX_POLL_DURATION;
     // A failure here must not hold up tidy.
@@ -75,7 +77,7 @@ pub(crate) async fn run_periodic_tasks(cx: Cx<'_>, (): ()) -> Result<(), Failure
     nonce_result
 }
 
-/// Tidies as `config/auto-tidy` says, if it is due. A round that is cut off goes on [`POLL_INTERVAL`] later.
+/// Runs automatic tidy if it is due. A round that reaches the deadline continues [`POLL_INTERVAL`] later.
 async fn tidy_if_due(cx: Cx<'_>, deadline: Instant) -> Result<(), Failure> {
     static FIRST_POLL_MS: OnceLock<u64> = OnceLock::new();
     let now_ms = cx.request.now_ms;
@@ -88,7 +90,7 @@ async fn tidy_if_due(cx: Cx<'_>, deadline: Instant) -> Result<(), Failure> {
         return Ok(());
     }
     let last_run = cx.store.get::<LastAutoTidyTime>("").await?;
-    // In both directions: a clock that was ahead must not stop it for as long.
+    // The difference is absolute, so that a time recorded by a clock that was ahead does not delay tidy by that much.
     if last_run
         .is_some_and(|last_run| last_run.0.abs_diff(now_ms) / 1000 < config.interval_duration.0)
     {

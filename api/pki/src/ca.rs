@@ -1,4 +1,4 @@
-//! Making authorities: roots, requests for intermediates, and certificates for the authorities of others.
+//! Creates CAs: generates roots and the CSRs of intermediates, and signs the certificates of other CAs.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -21,13 +21,16 @@ use crate::{
     x509::{self, VerifiedCsr},
 };
 
-/// Adds the parts of a subject that a role says of certificates, and a request of an authority's.
+/// Like `with_names!`, and adds the subject and signature fields. A leaf certificate takes these from its role, a CA from the request.
 macro_rules! with_subject {
-    ($(#[$about:meta])* $name:ident { $($(#[$field_about:meta])* $field:ident: $kind:ty,)* }) => {
+    (
+        $(#[$attribute:meta])*
+        $name:ident { $($(#[$field_attribute:meta])* $field:ident: $field_type:ty,)* }
+    ) => {
         with_names! {
-            $(#[$about])*
+            $(#[$attribute])*
             $name {
-                $($(#[$field_about])* $field: $kind,)*
+                $($(#[$field_attribute])* $field: $field_type,)*
                 /// Country (C) values of the subject.
                 country: Vec<String>,
                 /// Locality (L) values of the subject.
@@ -54,9 +57,9 @@ macro_rules! with_subject {
         }
 
         impl $name {
-            /// What is allowed is everything; what is said of the subject is its.
+            /// An unrestricted role with the subject and signature settings of this request.
             fn role(&self) -> PkiRole {
-                let usual = PkiRole::unrestricted();
+                let defaults = PkiRole::unrestricted();
                 PkiRole {
                     country: self.country.clone(),
                     locality: self.locality.clone(),
@@ -65,10 +68,12 @@ macro_rules! with_subject {
                     postal_code: self.postal_code.clone(),
                     province: self.province.clone(),
                     street_address: self.street_address.clone(),
-                    not_before_duration: self.not_before_duration.unwrap_or(usual.not_before_duration),
+                    not_before_duration: self
+                        .not_before_duration
+                        .unwrap_or(defaults.not_before_duration),
                     signature_bits: self.signature_bits,
                     use_pss: self.use_pss,
-                    ..usual
+                    ..defaults
                 }
             }
         }
@@ -77,11 +82,14 @@ macro_rules! with_subject {
 
 /// Adds the fields that limit what a new CA certificate can be used for.
 macro_rules! with_ca_extensions {
-    ($(#[$about:meta])* $name:ident { $($(#[$field_about:meta])* $field:ident: $kind:ty,)* }) => {
+    (
+        $(#[$attribute:meta])*
+        $name:ident { $($(#[$field_attribute:meta])* $field:ident: $field_type:ty,)* }
+    ) => {
         with_subject! {
-            $(#[$about])*
+            $(#[$attribute])*
             $name {
-                $($(#[$field_about])* $field: $kind,)*
+                $($(#[$field_attribute])* $field: $field_type,)*
                 /// Maximum number of intermediate CAs below this CA. -1 means no limit other than that of the signing CA.
                 #[serde(deserialize_with = "strongroom_kit::fields::null_as_empty")]
                 #[schemars(extend("default" = -1))]
@@ -113,8 +121,12 @@ macro_rules! with_ca_extensions {
         }
 
         impl $name {
-            /// The extensions that make a certificate a CA's. `usage` is added to the requested key usage.
-            fn ca_extensions(&self, path_length: Option<u32>, usage: u16) -> Result<Vec<DerExtension>, Failure> {
+            /// The key usage, basic constraints and name constraints of a CA certificate. `usage` is added to the requested key usage.
+            fn ca_extensions(
+                &self,
+                path_length: Option<u32>,
+                usage: u16,
+            ) -> Result<Vec<DerExtension>, Failure> {
                 let permitted = constraints::NameConstraintSubtrees {
                     dns_domains: &self.permitted_dns_domains,
                     ip_ranges: &self.permitted_ip_ranges,
@@ -127,12 +139,12 @@ macro_rules! with_ca_extensions {
                     email_addresses: &self.excluded_email_addresses,
                     uri_domains: &self.excluded_uri_domains,
                 };
-                let mut all = vec![
+                let mut extensions = vec![
                     asn1::key_usage(CA_KEY_USAGE | usage | role::key_usage_bits(&self.key_usage)),
                     asn1::basic_constraints(Some(path_length)),
                 ];
-                all.extend(constraints::name_constraints_extension(permitted, excluded)?);
-                Ok(all)
+                extensions.extend(constraints::name_constraints_extension(permitted, excluded)?);
+                Ok(extensions)
             }
         }
     };
@@ -212,33 +224,74 @@ with_ca_extensions! {
     }
 }
 
-/// Where the key of a new authority comes from, and whether it is shown.
+/// The request fields that select or describe the key of a new CA.
+struct CaKeyRequest<'a> {
+    /// `internal`, `exported`, `existing` or `kms`.
+    source: &'a str,
+    key_ref: &'a str,
+    key_name: &'a str,
+    key_type: &'a str,
+    key_bits: u32,
+    managed_key_name: &'a str,
+    managed_key_id: &'a str,
+}
+
+impl GenerateRootRequest {
+    fn key_request(&self) -> CaKeyRequest<'_> {
+        CaKeyRequest {
+            source: &self.exported,
+            key_ref: &self.key_ref,
+            key_name: &self.key_name,
+            key_type: &self.key_type,
+            key_bits: self.key_bits,
+            managed_key_name: &self.managed_key_name,
+            managed_key_id: &self.managed_key_id,
+        }
+    }
+}
+
+impl GenerateIntermediateRequest {
+    fn key_request<'a>(&'a self, source: &'a str) -> CaKeyRequest<'a> {
+        CaKeyRequest {
+            source,
+            key_ref: &self.key_ref,
+            key_name: &self.key_name,
+            key_type: &self.key_type,
+            key_bits: self.key_bits,
+            managed_key_name: &self.managed_key_name,
+            managed_key_id: &self.managed_key_id,
+        }
+    }
+}
+
+/// Finds or generates the key of a new CA, and stores it if it is new. Returns its ID, the key, and whether the response exports it.
 async fn resolve_ca_key(
     cx: Cx<'_>,
     registry: &mut PkiRegistry,
-    (key_source, key_ref, key_name): (&str, &str, &str),
-    (key_type, key_bits): (&str, u32),
-    (managed_name, managed_id): (&str, &str),
+    request: CaKeyRequest<'_>,
 ) -> Result<(String, PkiPrivateKey, bool), Failure> {
-    if let Some(managed_key_ref) =
-        ManagedKeyRef::from_fields_if_required(key_source == "kms", managed_name, managed_id)?
-    {
+    if let Some(managed_key_ref) = ManagedKeyRef::from_fields_if_required(
+        request.source == "kms",
+        request.managed_key_name,
+        request.managed_key_id,
+    )? {
         let key = PkiPrivateKey::from_managed_key(cx, managed_key_ref).await?;
-        let (id, _) = store_key_if_new(cx, registry, &key, key_name).await?;
+        let (id, _) = store_key_if_new(cx, registry, &key, request.key_name).await?;
         return Ok((id, key, false));
     }
-    match key_source {
+
+    match request.source {
         "existing" => {
-            let id = registry.resolve_key(key_ref)?.to_owned();
+            let id = registry.resolve_key(request.key_ref)?.to_owned();
             let key = load_private_key(cx, &id).await?.into_parsed().await?;
             Ok((id, key, false))
         }
         "internal" | "exported" => {
-            let kind = PkiKeyType::parse(key_type, key_bits)?;
-            check_name(&registry.keys, key_name, "", "key")?;
-            let key = PkiPrivateKey::generate(kind).await?;
-            let (id, _) = store_key_if_new(cx, registry, &key, key_name).await?;
-            Ok((id, key, key_source == "exported"))
+            let key_type = PkiKeyType::parse(request.key_type, request.key_bits)?;
+            check_name(&registry.keys, request.key_name, "", "key")?;
+            let key = PkiPrivateKey::generate(key_type).await?;
+            let (id, _) = store_key_if_new(cx, registry, &key, request.key_name).await?;
+            Ok((id, key, request.source == "exported"))
         }
         _ => Err(Failure::bad_request(
             "the path must end in internal, exported, existing or kms",
@@ -246,7 +299,7 @@ async fn resolve_ca_key(
     }
 }
 
-/// -1 means any number.
+/// Converts `max_path_length`. `None` means no limit, which a request writes as -1.
 fn parse_path_length(requested: Option<i64>) -> Option<u32> {
     requested.and_then(|length| u32::try_from(length).ok())
 }
@@ -278,11 +331,16 @@ pub(crate) struct GenerateRootResponse {
     serial_number: String,
 }
 
-const NO_AIA_URLS_WARNING: &str = "No AIA URLs are configured, so certificates will not say where to find their issuer, CRL or OCSP responder. Set them at config/urls or on the issuer.";
+const NO_AIA_URLS_WARNING: &str = "No AIA URLs are configured, so certificates will not say where \
+    to find their issuer, CRL or OCSP responder. Set them at config/urls or on the issuer.";
 
-const EMPTY_SUBJECT_WARNING: &str = "The issuer has an empty subject. TLS libraries are likely to reject the certificates that it signs.";
+const EMPTY_SUBJECT_WARNING: &str = "The issuer has an empty subject. TLS libraries are likely to \
+    reject the certificates that it signs.";
 
-/// Makes a root.
+const NAME_IN_USE_WARNING: &str = "Another issuer is named \"next\", so the new one has no name. \
+    Pass its ID to root/replace as \"default\".";
+
+/// Generates a self-signed root CA.
 pub(crate) async fn generate_root(
     cx: Cx<'_>,
     params: GenerateRootRequest,
@@ -290,7 +348,7 @@ pub(crate) async fn generate_root(
     create_root(cx, params, None).await
 }
 
-/// Makes a root under the name `next`, for `root/replace`.
+/// Generates a root CA for `root/replace`, named `next` by default.
 pub(crate) async fn rotate_root(
     cx: Cx<'_>,
     params: GenerateRootRequest,
@@ -303,13 +361,14 @@ async fn create_root(
     params: GenerateRootRequest,
     default_name: Option<&str>,
 ) -> Result<Response, Failure> {
-    let format = params.form()?;
+    let format = params.output_format()?;
     let mut registry = PkiRegistry::load(cx).await?;
     let issuer_name = match (params.issuer_name.as_str(), default_name) {
         ("", Some(name)) if registry.resolve_issuer(name).is_err() => name,
         (name, _) => name,
     };
     check_name(&registry.issuers, issuer_name, "", "issuer")?;
+
     let role = PkiRole {
         ext_key_usage: params.ext_key_usage.clone(),
         ext_key_usage_oids: params.ext_key_usage_oids.clone(),
@@ -318,40 +377,25 @@ async fn create_root(
     let mut template = CertificateTemplate::build(
         cx,
         &role,
-        &params.wanted(),
+        &params.requested_fields(),
         None,
         None,
         LeafNotAfterBehavior::Err,
     )?;
     let max_path_length = parse_path_length(params.max_path_length);
     let mut extensions = params.ca_extensions(max_path_length, 0)?;
-    let source = (
-        params.exported.as_str(),
-        params.key_ref.as_str(),
-        params.key_name.as_str(),
-    );
-    let kind = (params.key_type.as_str(), params.key_bits);
-    let managed = (
-        params.managed_key_name.as_str(),
-        params.managed_key_id.as_str(),
-    );
+
     let (key_id, key, is_exported) =
-        resolve_ca_key(cx, &mut registry, source, kind, managed).await?;
+        resolve_ca_key(cx, &mut registry, params.key_request()).await?;
     let public = key.public_key_der()?;
-    let (_, spki) = SubjectPublicKeyInfo::from_der(&public)
-        .map_err(|_| Failure::Internal("failed to parse a public key".to_owned()))?;
-    let usages = template::ext_key_usage_oids(&role);
-    if !usages.is_empty() {
-        extensions.push(asn1::ext_key_usage(&usages));
-    }
-    extensions.push(template::computed_skid_extension(&spki));
-    extensions.push(asn1::authority_key_id(&crate::keys::key_identifier(&spki)));
+    extensions.extend(root_key_extensions(&role, &public)?);
     let urls = cx.store.get::<PkiUrlsConfig>("").await?.unwrap_or_default();
-    // Templates may name the issuer, which has no id yet, and a root need not say where it is itself.
+    // A URL template may contain the issuer ID, which does not exist yet, and a root certificate does not need these URLs.
     if !urls.enable_templating {
         extensions.extend(template::url_extensions(&urls));
     }
     extensions.extend(template.san_extension()?);
+
     let serial = x509::generate_serial()?;
     let subject = ca_subject::subject_der_for_key(cx, &template.subject, &public).await?;
     let certificate = x509::TbsCertificate {
@@ -367,6 +411,7 @@ async fn create_root(
     let der = certificate.sign(&key, scheme).await?;
     let serial_number = x509::colon_hex(&serial);
     cert_store::put(cx, &serial_number, &der, template.not_after);
+
     let (issuer_id, _) = store_issuer_if_new(cx, &mut registry, &der, issuer_name).await?;
     let mut issuer = cx.store.get_or_not_found::<PkiIssuer>(&issuer_id).await?;
     issuer.revocation_signature_algorithm = scheme.name();
@@ -374,23 +419,17 @@ async fn create_root(
     relink_issuers(cx, &mut registry, Some(&issuer_id)).await?;
     registry.save(cx)?;
     revocation::rebuild_crl(cx, &issuer.crl).await?;
+
     if default_name.is_some() && issuer_name.is_empty() {
-        let warning = "Another issuer is named \"next\", so the new one has no name. Pass its ID to root/replace as \"default\".";
-        template.warnings.push(warning.to_owned());
+        template.warnings.push(NAME_IN_USE_WARNING.to_owned());
     }
-    if template.subject.is_empty() {
-        template.warnings.push(EMPTY_SUBJECT_WARNING.to_owned());
-    }
-    if urls.is_empty() {
-        template.warnings.push(NO_AIA_URLS_WARNING.to_owned());
-    }
-    if max_path_length == Some(0) {
-        let warning = "The certificate has a maximum path length of zero, so it cannot sign intermediate CAs.";
-        template.warnings.push(warning.to_owned());
-    }
-    let private_key = is_exported
-        .then(|| format.encode_private_key(&key))
-        .transpose()?;
+    add_root_warnings(&mut template, &urls, max_path_length);
+
+    let private_key = if is_exported {
+        Some(format.encode_private_key(&key)?)
+    } else {
+        None
+    };
     let generated = GenerateRootResponse {
         certificate: format.encode_bundle(private_key.as_ref(), &der, &[]),
         expiration: template.not_after,
@@ -408,6 +447,42 @@ async fn create_root(
     Ok(response)
 }
 
+/// The extended key usage, subject key identifier and authority key identifier of a root certificate.
+fn root_key_extensions(
+    role: &PkiRole,
+    public_key_der: &[u8],
+) -> Result<Vec<DerExtension>, Failure> {
+    let (_, spki) = SubjectPublicKeyInfo::from_der(public_key_der)
+        .map_err(|_| Failure::Internal("failed to parse a public key".to_owned()))?;
+    let mut extensions = Vec::new();
+    let usages = template::ext_key_usage_oids(role);
+    if !usages.is_empty() {
+        extensions.push(asn1::ext_key_usage(&usages));
+    }
+    extensions.push(template::computed_skid_extension(&spki));
+    extensions.push(asn1::authority_key_id(&crate::keys::key_identifier(&spki)));
+    Ok(extensions)
+}
+
+/// Adds warnings about settings that limit the use of a new root CA.
+fn add_root_warnings(
+    template: &mut CertificateTemplate,
+    urls: &PkiUrlsConfig,
+    max_path_length: Option<u32>,
+) {
+    if template.subject.is_empty() {
+        template.warnings.push(EMPTY_SUBJECT_WARNING.to_owned());
+    }
+    if urls.is_empty() {
+        template.warnings.push(NO_AIA_URLS_WARNING.to_owned());
+    }
+    if max_path_length == Some(0) {
+        let warning = "The certificate has a maximum path length of zero, so it cannot sign \
+            intermediate CAs.";
+        template.warnings.push(warning.to_owned());
+    }
+}
+
 /// The CSR of an intermediate CA.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct GenerateIntermediateResponse {
@@ -423,7 +498,7 @@ pub(crate) struct GenerateIntermediateResponse {
     private_key_type: Option<&'static str>,
 }
 
-/// Makes a key, and a request to have it signed elsewhere.
+/// Generates the CSR of an intermediate CA, for its parent CA to sign.
 pub(crate) async fn generate_intermediate(
     cx: Cx<'_>,
     params: GenerateIntermediateRequest,
@@ -431,7 +506,7 @@ pub(crate) async fn generate_intermediate(
     generate_csr(cx, &params, &params.exported).await
 }
 
-/// The same for a key that has an issuer already, so that another root vouches for it too.
+/// Generates a CSR for an existing key, so that another CA can cross-sign it.
 pub(crate) async fn cross_sign(
     cx: Cx<'_>,
     params: GenerateIntermediateRequest,
@@ -444,30 +519,22 @@ async fn generate_csr(
     params: &GenerateIntermediateRequest,
     key_source: &str,
 ) -> Result<Data<GenerateIntermediateResponse>, Failure> {
-    let format = params.form()?;
+    let format = params.output_format()?;
     let role = params.role();
     let template = CertificateTemplate::build(
         cx,
         &role,
-        &params.wanted(),
+        &params.requested_fields(),
         None,
         None,
         LeafNotAfterBehavior::Err,
     )?;
+
     let mut registry = PkiRegistry::load(cx).await?;
-    let source = (
-        key_source,
-        params.key_ref.as_str(),
-        params.key_name.as_str(),
-    );
-    let kind = (params.key_type.as_str(), params.key_bits);
-    let managed = (
-        params.managed_key_name.as_str(),
-        params.managed_key_id.as_str(),
-    );
     let (key_id, key, is_exported) =
-        resolve_ca_key(cx, &mut registry, source, kind, managed).await?;
+        resolve_ca_key(cx, &mut registry, params.key_request(key_source)).await?;
     registry.save(cx)?;
+
     let mut extensions = Vec::new();
     if params.add_basic_constraints {
         extensions.push(asn1::basic_constraints(Some(None)));
@@ -477,13 +544,17 @@ async fn generate_csr(
         extensions.push(asn1::key_usage(usage));
     }
     extensions.extend(template.san_extension()?);
+
     let scheme = key.signature_scheme(role.signature_bits, role.use_pss);
     let subject =
         ca_subject::subject_der_for_key(cx, &template.subject, &key.public_key_der()?).await?;
     let der = x509::build_csr(&subject, &extensions, &key, scheme).await?;
-    let private_key = is_exported
-        .then(|| format.encode_private_key(&key))
-        .transpose()?;
+
+    let private_key = if is_exported {
+        Some(format.encode_private_key(&key)?)
+    } else {
+        None
+    };
     Ok(Data(GenerateIntermediateResponse {
         csr: format.encode_csr(private_key.as_ref(), &der),
         key_id,
@@ -507,12 +578,12 @@ pub(crate) struct SignIntermediateResponse {
     serial_number: String,
 }
 
-/// Signs a request for an authority's certificate.
+/// Signs the CSR of an intermediate CA.
 pub(crate) async fn sign_intermediate(
     cx: Cx<'_>,
     params: SignIntermediateRequest,
 ) -> Result<Response, Failure> {
-    let format = params.form()?;
+    let format = params.output_format()?;
     let der = issue::decode_csr_pem(&params.csr)?;
     let csr = VerifiedCsr::parse_and_verify(&der)?;
     let role = PkiRole {
@@ -524,11 +595,13 @@ pub(crate) async fn sign_intermediate(
         ..params.role()
     };
     issue::check_csr_key(&role, &csr)?;
+
     let issuer_ref = authorities::issuer_in_path(cx).unwrap_or(&params.issuer_ref);
     let signer = SigningIssuer::load(cx, issuer_ref, "issuing-certificates").await?;
     let issuer = x509::parse_certificate(&signer.certificate_der)?;
     let max_path_length = allowed_path_length(&issuer, parse_path_length(params.max_path_length))?;
     let mut template = intermediate_template(cx, &params, &role, &csr, &signer)?;
+
     let subject = if params.use_csr_values {
         csr.subject().as_raw().to_vec()
     } else {
@@ -537,6 +610,7 @@ pub(crate) async fn sign_intermediate(
     if subject == asn1::DistinguishedName::default().to_der() {
         template.warnings.push(EMPTY_SUBJECT_WARNING.to_owned());
     }
+
     let usage = if params.use_csr_values {
         csr.key_usage()
     } else {
@@ -562,6 +636,7 @@ pub(crate) async fn sign_intermediate(
                 .all(|existing| existing.oid != extension.oid)
         }));
     }
+
     let expiration = template.not_after;
     let warnings = template.warnings.clone();
     let draft = CertificateDraft {
@@ -574,6 +649,7 @@ pub(crate) async fn sign_intermediate(
     };
     let chain = signer.chain_der(cx).await?;
     let (serial_number, der) = draft.sign_and_store_with_chain(cx, &chain).await?;
+
     let issuer_chain: Vec<_> = chain
         .iter()
         .map(|der| format.encode_certificate(der))
@@ -610,28 +686,31 @@ fn intermediate_template(
         | LeafNotAfterBehavior::Permit
         | LeafNotAfterBehavior::AlwaysEnforceErr => LeafNotAfterBehavior::Truncate,
     };
+
     let common_name = match params.common_name.as_str() {
         "" => x509::first_attribute(csr.subject(), asn1::COMMON_NAME).unwrap_or_default(),
         name => name.to_owned(),
     };
     let requested = RequestedCertificateFields {
         common_name,
-        ..params.wanted()
+        ..params.requested_fields()
     };
     let mut template =
         CertificateTemplate::build(cx, role, &requested, Some(csr), Some(&issuer), behavior)?;
+
     if template.is_truncated {
         let warning =
             "The intermediate CA's notAfter was truncated, so that it expires with its issuer.";
         template.warnings.push(warning.to_owned());
     } else if template.not_after > issuer.validity().not_after.timestamp() {
-        let warning = "The signed certificate outlives its issuer, and will fail validation once the issuer has expired.";
+        let warning = "The signed certificate outlives its issuer, and will fail validation once \
+            the issuer has expired.";
         template.warnings.push(warning.to_owned());
     }
     Ok(template)
 }
 
-/// Authorities that may follow one which `issuer` signs.
+/// The maximum path length of a CA that `issuer` signs: the requested one, but less than the issuer's own.
 fn allowed_path_length(
     issuer: &x509_parser::certificate::X509Certificate<'_>,
     requested: Option<u32>,
@@ -669,7 +748,7 @@ pub(crate) struct SignSelfIssuedResponse {
     issuing_ca: String,
 }
 
-/// Signs the certificate of a root as it is, so that who trusts this one trusts that too.
+/// Cross-signs a self-issued CA certificate, so that relying parties that trust the issuer trust that CA too. Only the issuer's name, key identifier and URLs change.
 pub(crate) async fn sign_self_issued(
     cx: Cx<'_>,
     params: SignSelfIssuedRequest,
@@ -686,6 +765,7 @@ pub(crate) async fn sign_self_issued(
     if root.subject().as_raw() != root.issuer().as_raw() {
         return Err(Failure::bad_request("given certificate is not self-issued"));
     }
+
     let issuer_ref = authorities::issuer_in_path(cx).unwrap_or(&params.issuer_ref);
     let signer = SigningIssuer::load(cx, issuer_ref, "issuing-certificates").await?;
     let issuer = x509::parse_certificate(&signer.certificate_der)?;
@@ -693,9 +773,11 @@ pub(crate) async fn sign_self_issued(
     if params.require_matching_certificate_algorithms && kind != Some(signer.key.key_type().name())
     {
         return Err(Failure::bad_request(
-            "the certificate and the issuer have different key types, and require_matching_certificate_algorithms is set",
+            "the certificate and the issuer have different key types, and \
+             require_matching_certificate_algorithms is set",
         ));
     }
+
     let urls = effective_urls(cx, &signer.id, &signer.issuer).await?;
     let from_issuer = template::issuer_extensions(&signer, &urls)?;
     let from_certificate = root.extensions().iter().filter_map(x509::copy_extension);
@@ -707,6 +789,7 @@ pub(crate) async fn sign_self_issued(
         })
         .collect();
     extensions.extend(from_issuer);
+
     let certificate = x509::TbsCertificate {
         serial: root.raw_serial(),
         issuer: issuer.subject().as_raw(),
@@ -719,6 +802,7 @@ pub(crate) async fn sign_self_issued(
     let der = certificate
         .sign(&signer.key, signer.key.signature_scheme(0, false))
         .await?;
+
     let pem = |der: &[u8]| x509::encode_pem("CERTIFICATE", der).trim_end().to_owned();
     Ok(Data(SignSelfIssuedResponse {
         certificate: pem(&der),
@@ -726,7 +810,7 @@ pub(crate) async fn sign_self_issued(
     }))
 }
 
-/// Removes all issuers and keys.
+/// Deletes all issuers and keys.
 pub(crate) async fn delete_all_issuers_and_keys(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let mut registry = PkiRegistry::load(cx).await?;
     for id in std::mem::take(&mut registry.issuers).into_keys() {
@@ -737,5 +821,8 @@ pub(crate) async fn delete_all_issuers_and_keys(cx: Cx<'_>, (): ()) -> Result<Re
     }
     registry.default_issuer.clear();
     registry.save(cx)?;
-    Ok(Response::default().with_warning("This endpoint deletes every issuer and key of the mount. To delete only one, use issuer/:issuer_ref or key/:key_ref."))
+    Ok(Response::default().with_warning(
+        "This endpoint deletes every issuer and key of the mount. To delete only one, use \
+         issuer/:issuer_ref or key/:key_ref.",
+    ))
 }

@@ -16,10 +16,10 @@ use crate::{
     x509::{self, VerifiedCsr},
 };
 
-/// A mount with more stored certificates is not searched for an intermediate that it signed before.
+/// If a mount stores more certificates than this, they are not searched for an earlier certificate of an intermediate CA.
 const MAX_SEARCHED_CERTIFICATES: usize = 20_000;
 
-/// The subject in DER for a root or a CSR with this `SubjectPublicKeyInfo`.
+/// The DER-encoded subject for a new root or CSR with this `SubjectPublicKeyInfo`.
 pub(crate) async fn subject_der_for_key(
     cx: Cx<'_>,
     subject: &DistinguishedName,
@@ -30,7 +30,7 @@ pub(crate) async fn subject_der_for_key(
     Ok(search.best.map_or(search.standard_subject, |(_, der)| der))
 }
 
-/// The subject in DER for an intermediate, whose earlier certificate may be no issuer of this mount.
+/// The DER-encoded subject for an intermediate CA. Its earlier certificate may not be an issuer of this mount, so stored certificates are searched too.
 pub(crate) async fn subject_der_for_csr(
     cx: Cx<'_>,
     subject: &DistinguishedName,
@@ -40,18 +40,23 @@ pub(crate) async fn subject_der_for_csr(
     let mut search = PredecessorSearch::new(subject, csr.public_key().raw);
     search.search_issuers(cx).await?;
     if search.legacy_subject != search.standard_subject && !search.has_same_key() {
-        // Only a CA with a name of version 0.1.0 sends such a CSR.
+        // Only a CA whose subject was encoded by version 0.1.0 sends such a CSR.
         if csr.subject().as_raw() == search.legacy_subject {
             return Ok(search.legacy_subject);
         }
         if !search.search_stored_certificates(cx).await? {
-            warnings.push("This mount stores too many certificates to look for an earlier one of this CA. If this is a renewal, check that the subject is unchanged; to keep it, import the earlier certificate at issuers/import/cert and sign again.".to_owned());
+            warnings.push(
+                "This mount stores too many certificates to look for an earlier one of this CA. If \
+                 this is a renewal, check that the subject is unchanged; to keep it, import the \
+                 earlier certificate at issuers/import/cert and sign again."
+                    .to_owned(),
+            );
         }
     }
     Ok(search.best.map_or(search.standard_subject, |(_, der)| der))
 }
 
-/// Whether both have one key and the same attributes, and yet are different CAs to relying parties.
+/// Whether two CAs have the same key and subject attributes, but encode the subject differently. Relying parties treat them as different CAs.
 pub(crate) fn subjects_differ_in_encoding(
     first: &X509Certificate<'_>,
     second: &X509Certificate<'_>,
@@ -61,16 +66,22 @@ pub(crate) fn subjects_differ_in_encoding(
         && have_same_attributes(first.subject(), second.subject())
 }
 
-/// Has the same key, is the default issuer, start of validity: the greatest wins.
-type PredecessorRank = (bool, bool, i64);
+/// Orders the candidates for a predecessor. The fields are compared in this order, and the greatest rank wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PredecessorRank {
+    has_same_key: bool,
+    is_default: bool,
+    not_before: i64,
+}
 
-/// The search for the certificate that a new one succeeds.
+/// The search for the CA certificate that a new one renews or replaces.
 struct PredecessorSearch<'a> {
     public_key_der: &'a [u8],
     /// The requested subject as Vault encodes it.
     standard_subject: Vec<u8>,
     /// The requested subject as version 0.1.0 encoded it.
     legacy_subject: Vec<u8>,
+    /// The rank and DER-encoded subject of the best candidate so far.
     best: Option<(PredecessorRank, Vec<u8>)>,
 }
 
@@ -85,7 +96,9 @@ impl<'a> PredecessorSearch<'a> {
     }
 
     fn has_same_key(&self) -> bool {
-        matches!(self.best, Some(((true, ..), _)))
+        self.best
+            .as_ref()
+            .is_some_and(|(rank, _)| rank.has_same_key)
     }
 
     async fn search_issuers(&mut self, cx: Cx<'_>) -> Result<(), Failure> {
@@ -98,7 +111,7 @@ impl<'a> PredecessorSearch<'a> {
         Ok(())
     }
 
-    /// Returns whether they were few enough to be searched.
+    /// Returns `false`, without searching, if there are more than [`MAX_SEARCHED_CERTIFICATES`].
     async fn search_stored_certificates(&mut self, cx: Cx<'_>) -> Result<bool, Failure> {
         let serials = cert_store::list_serials(cx).await?;
         if serials.len() > MAX_SEARCHED_CERTIFICATES {
@@ -119,14 +132,14 @@ impl<'a> PredecessorSearch<'a> {
             X509Name::from_der(&self.standard_subject)
                 .is_ok_and(|(_, requested)| have_same_attributes(&requested, ca.subject()))
         } else {
-            // A CA of version 0.1.0 keeps its name with a new key too.
+            // A CA created by version 0.1.0 keeps its subject even with a new key.
             ca.subject().as_raw() == self.legacy_subject
         };
-        let rank = (
+        let rank = PredecessorRank {
             has_same_key,
             is_default,
-            ca.validity().not_before.timestamp(),
-        );
+            not_before: ca.validity().not_before.timestamp(),
+        };
         let is_better = self.best.as_ref().is_none_or(|(best, _)| rank > *best);
         if is_predecessor && is_better && x509::ca_path_length(&ca).is_some() {
             self.best = Some((rank, ca.subject().as_raw().to_vec()));
@@ -139,7 +152,12 @@ fn have_same_attributes(one: &X509Name<'_>, other: &X509Name<'_>) -> bool {
     let sorted = |name: &X509Name<'_>| {
         let attributes = name.iter_attributes();
         let mut attributes: Vec<_> = attributes
-            .map(|one| (one.attr_type().to_id_string(), x509::attribute_text(one)))
+            .map(|attribute| {
+                (
+                    attribute.attr_type().to_id_string(),
+                    x509::attribute_text(attribute),
+                )
+            })
             .collect();
         attributes.sort_unstable();
         attributes

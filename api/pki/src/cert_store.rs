@@ -18,18 +18,18 @@ pub(crate) fn put(cx: Cx<'_>, serial: &str, der: &[u8], not_after: i64) {
         .write(path, Some(Zeroizing::new(der.to_vec())), false);
 }
 
-/// Removes one.
+/// Removes a stored certificate.
 pub(crate) fn remove(cx: Cx<'_>, serial: &str) {
     cx.store.write(format!("{FOLDER}/{serial}"), None, false);
 }
 
-/// A stored certificate, in DER.
+/// Reads a stored certificate, in DER.
 pub(crate) async fn get(cx: Cx<'_>, serial: &str) -> Result<Option<Vec<u8>>, Failure> {
     let stored = cx.store.read(&format!("{FOLDER}/{serial}"), false).await?;
     Ok(stored.map(|der| der.to_vec()))
 }
 
-/// The same for who looks through many.
+/// Like [`get`], for scans of many certificates: the transaction does not become conditional on the read.
 pub(crate) async fn get_untracked(cx: Cx<'_>, serial: &str) -> Result<Option<Vec<u8>>, Failure> {
     crate::cpu_work::yield_if_busy().await;
     let stored = cx
@@ -39,17 +39,17 @@ pub(crate) async fn get_untracked(cx: Cx<'_>, serial: &str) -> Result<Option<Vec
     Ok(stored?.map(|der| der.to_vec()))
 }
 
-/// Serial numbers of all.
+/// The serial numbers of all stored certificates.
 pub(crate) async fn list_serials(cx: Cx<'_>) -> Result<Vec<String>, Failure> {
     cx.store.list(FOLDER).await
 }
 
-/// A serial number as it is stored: clients also write it with hyphens, or in capitals.
+/// Converts a serial number to its stored form. Clients may also write it with hyphens or in uppercase.
 pub(crate) fn normalize_serial(serial: &str) -> String {
     serial.trim().replace('-', ":").to_ascii_lowercase()
 }
 
-/// Spares a mount without certificates the backfill.
+/// Marks the backfill of the expiry index as complete if the mount has no certificates.
 pub(crate) async fn skip_backfill_if_empty(cx: Cx<'_>) -> Result<(), Failure> {
     if time_index::is_enabled(cx)
         && TimeIndexBackfill::resume(cx, BACKFILL_NAME, 0)

@@ -49,7 +49,7 @@ async fn load_default_issuer(cx: Cx<'_>) -> Result<PkiIssuer, Failure> {
         .await
 }
 
-/// PEM without the newline at its end.
+/// Removes the trailing newline.
 fn trim_pem(pem: String) -> String {
     pem.trim_end().to_owned()
 }
@@ -59,7 +59,7 @@ async fn default_chain_pem(cx: Cx<'_>) -> Result<String, Failure> {
     Ok(trim_pem(chain.concat()))
 }
 
-/// A certificate by its serial number, or what the words `ca`, `ca_chain`, `crl` and `delta-crl` mean.
+/// Reads a certificate by serial number, or the default issuer's `ca`, `ca_chain`, `crl` or `delta-crl`.
 pub(crate) async fn read_certificate(
     cx: Cx<'_>,
     PkiCertificatePath { serial }: PkiCertificatePath,
@@ -85,6 +85,7 @@ pub(crate) async fn read_certificate(
         "delta-crl" => CrlKind::Delta,
         serial => return read_stored_certificate(cx, &cert_store::normalize_serial(serial)).await,
     };
+
     let crl = crl::current_crl(cx, "", crl_kind).await?;
     Ok(Data(PkiCertificateResponse {
         certificate: crl.pem().await?.trim_end().to_owned(),
@@ -130,7 +131,7 @@ async fn load_certificate_der(cx: Cx<'_>, serial: &str) -> Result<Vec<u8>, Failu
         .unwrap_or_default())
 }
 
-/// The same in DER.
+/// Returns a certificate in DER. The body is empty if there is no such certificate.
 pub(crate) async fn read_certificate_der(
     cx: Cx<'_>,
     PkiCertificatePath { serial }: PkiCertificatePath,
@@ -141,7 +142,7 @@ pub(crate) async fn read_certificate_der(
     ))
 }
 
-/// The same in PEM.
+/// Returns a certificate in PEM format. The body is empty if there is no such certificate.
 pub(crate) async fn read_certificate_pem(
     cx: Cx<'_>,
     PkiCertificatePath { serial }: PkiCertificatePath,
@@ -156,12 +157,12 @@ pub(crate) async fn read_certificate_pem(
     ))
 }
 
-/// Where there is no issuer yet, there is nothing.
+/// Without a default issuer, `ca`, `ca/pem` and `ca_chain` return an empty body instead of an error.
 async fn has_default_issuer(cx: Cx<'_>) -> Result<bool, Failure> {
     Ok(!PkiRegistry::load(cx).await?.default_issuer.is_empty())
 }
 
-/// The default issuer's certificate in DER.
+/// Returns the default issuer's certificate in DER.
 pub(crate) async fn read_ca_der(cx: Cx<'_>, (): ()) -> Result<RawResponse, Failure> {
     let der = if has_default_issuer(cx).await? {
         load_default_issuer(cx).await?.certificate_der()?
@@ -171,7 +172,7 @@ pub(crate) async fn read_ca_der(cx: Cx<'_>, (): ()) -> Result<RawResponse, Failu
     Ok(RawResponse("application/pkix-cert", der))
 }
 
-/// In PEM.
+/// Returns the default issuer's certificate in PEM format.
 pub(crate) async fn read_ca_pem(cx: Cx<'_>, (): ()) -> Result<RawResponse, Failure> {
     let text = if has_default_issuer(cx).await? {
         trim_pem(load_default_issuer(cx).await?.certificate_pem()?)
@@ -184,7 +185,7 @@ pub(crate) async fn read_ca_pem(cx: Cx<'_>, (): ()) -> Result<RawResponse, Failu
     ))
 }
 
-/// It and those that have signed it, in PEM.
+/// Returns the default issuer's CA chain in PEM format, starting with its own certificate.
 pub(crate) async fn read_ca_chain(cx: Cx<'_>, (): ()) -> Result<RawResponse, Failure> {
     let text = if has_default_issuer(cx).await? {
         default_chain_pem(cx).await?
@@ -194,12 +195,12 @@ pub(crate) async fn read_ca_chain(cx: Cx<'_>, (): ()) -> Result<RawResponse, Fai
     Ok(RawResponse("application/pkix-cert", text.into_bytes()))
 }
 
-/// Serial numbers of what has been issued.
+/// Lists the serial numbers of stored certificates.
 pub(crate) async fn list_certificates(cx: Cx<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
     KeyList::or_not_found(list_serials_page(cx, FOLDER).await?)
 }
 
-/// Serial numbers of what is revoked.
+/// Lists the serial numbers of revoked certificates.
 pub(crate) async fn list_revoked(cx: Cx<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
     KeyList::or_not_found(list_serials_page(cx, CertificateRevocation::FOLDER).await?)
 }
@@ -210,10 +211,10 @@ async fn list_serials_page(cx: Cx<'_>, folder: &str) -> Result<Vec<String>, Fail
     cx.store.list_page(folder, &page).await
 }
 
-/// Most certificates that are shown with their details.
+/// Maximum number of certificates in one detailed listing.
 const MAX_DETAILED_CERTIFICATES: usize = 10_000;
 
-/// The same with what they are about.
+/// Lists stored certificates with their names, key types and validity periods.
 pub(crate) async fn list_certificates_detailed(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let keys = list_serials_page(cx, FOLDER).await?;
     if keys.is_empty() {
@@ -221,10 +222,12 @@ pub(crate) async fn list_certificates_detailed(cx: Cx<'_>, (): ()) -> Result<Res
     }
     if keys.len() > MAX_DETAILED_CERTIFICATES {
         return Err(Failure::BadRequest(format!(
-            "there are {} certificates, and a detailed listing is limited to {MAX_DETAILED_CERTIFICATES}: page through them with limit and after",
+            "there are {} certificates, and a detailed listing is limited to \
+             {MAX_DETAILED_CERTIFICATES}: page through them with limit and after",
             keys.len()
         )));
     }
+
     let mut key_info = Map::new();
     for serial in &keys {
         if let Some(der) = cert_store::get_untracked(cx, serial).await? {

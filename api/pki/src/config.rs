@@ -10,7 +10,7 @@ use crate::{
     settings::{CrlConfig, PkiClusterConfig, PkiUrlsConfig, is_url},
 };
 
-/// Changes them.
+/// Updates the mount's AIA, CRL and OCSP URLs.
 pub(crate) async fn update_urls_config(
     cx: Cx<'_>,
     change: PartialUpdate<PkiUrlsConfig>,
@@ -22,7 +22,7 @@ pub(crate) async fn update_urls_config(
     Ok(Data(urls))
 }
 
-/// A complete CRL names the URLs of its deltas.
+/// Rebuilds the CRLs after a change of URLs if delta CRLs are enabled, because a complete CRL contains the URLs of its delta.
 async fn rebuild_crls_with_urls(cx: Cx<'_>) -> Result<(), Failure> {
     if CrlConfig::load(cx).await?.enable_delta {
         revocation::rebuild_all_crls(cx).await?;
@@ -30,7 +30,7 @@ async fn rebuild_crls_with_urls(cx: Cx<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Changes it.
+/// Updates the mount's external URLs.
 pub(crate) async fn update_cluster_config(
     cx: Cx<'_>,
     change: PartialUpdate<PkiClusterConfig>,
@@ -59,14 +59,16 @@ pub(crate) async fn read_crl_config(cx: Cx<'_>, (): ()) -> Result<Data<CrlConfig
 /// Vault's default for `max_crl_entries`, which clients send without the operator having chosen it.
 const VAULT_MAX_CRL_ENTRIES: i64 = 100_000;
 
-/// Changes it, and has lists made anew.
+/// Updates the CRL and OCSP settings, and rebuilds all CRLs.
 pub(crate) async fn update_crl_config(
     cx: Cx<'_>,
     change: PartialUpdate<CrlConfig>,
 ) -> Result<Response, Failure> {
     let old = CrlConfig::load(cx).await?;
     let mut config = change.apply_to(Some(old.clone()))?;
-    let (feature, level) = (Feature::VaultSettings, cx.store.feature_level());
+
+    let feature = Feature::VaultSettings;
+    let level = cx.store.feature_level();
     let mut warnings = Vec::new();
     config.max_crl_entries = match config.max_crl_entries {
         Some(-1) | None => None,
@@ -83,6 +85,7 @@ pub(crate) async fn update_crl_config(
     };
     feature.require_for("max_crl_entries", config.max_crl_entries.is_some(), level)?;
     config.validate(level)?;
+
     cx.store.put("", &config)?;
     revocation::rebuild_all_crls(cx).await?;
     Ok(Response {
@@ -108,7 +111,7 @@ fn issuers_config(registry: &PkiRegistry) -> PkiIssuersConfig {
     }
 }
 
-/// Which it is.
+/// Reads the default issuer configuration.
 pub(crate) async fn read_issuers_config(
     cx: Cx<'_>,
     (): (),
@@ -116,7 +119,7 @@ pub(crate) async fn read_issuers_config(
     Ok(Data(issuers_config(&PkiRegistry::load(cx).await?)))
 }
 
-/// Changes it.
+/// Updates the default issuer configuration.
 pub(crate) async fn update_issuers_config(
     cx: Cx<'_>,
     change: PartialUpdate<PkiIssuersConfig>,
@@ -131,7 +134,8 @@ pub(crate) async fn update_issuers_config(
     let response = Response::from_data(&issuers_config(&registry))?;
     let issuer = cx.store.get::<PkiIssuer>(&registry.default_issuer).await?;
     if issuer.is_some_and(|issuer| issuer.key_id.is_empty()) {
-        let warning = "The default issuer has no private key, so it cannot sign certificates or CRLs. Import its key, or choose another default.";
+        let warning = "The default issuer has no private key, so it cannot sign certificates or \
+            CRLs. Import its key, or choose another default.";
         return Ok(response.with_warning(warning));
     }
     Ok(response)
@@ -171,7 +175,7 @@ fn default_replacement_name() -> String {
     "next".to_owned()
 }
 
-/// Puts the issuer that `root/rotate` has made in the default one's place.
+/// Makes another issuer the default, usually the one that `root/rotate` generated.
 pub(crate) async fn replace_root(
     cx: Cx<'_>,
     params: ReplaceRootRequest,
@@ -190,13 +194,13 @@ pub(crate) struct PkiKeysConfig {
     default: String,
 }
 
-/// Which it is.
+/// Reads the ID of the default key.
 pub(crate) async fn read_keys_config(cx: Cx<'_>, (): ()) -> Result<Data<PkiKeysConfig>, Failure> {
     let default = PkiRegistry::load(cx).await?.default_key;
     Ok(Data(PkiKeysConfig { default }))
 }
 
-/// Changes it.
+/// Sets the default key.
 pub(crate) async fn update_keys_config(
     cx: Cx<'_>,
     params: PkiKeysConfig,

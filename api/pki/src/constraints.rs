@@ -41,6 +41,7 @@ pub(crate) fn name_constraints_extension(
     if lists.iter().all(|(_, names)| names.is_empty()) {
         return Ok(None);
     }
+
     let value = asn1::sequence(|der| {
         for (list_tag, names) in lists.iter().filter(|(_, names)| !names.is_empty()) {
             der.next()
@@ -68,7 +69,9 @@ impl NameConstraintSubtrees<'_> {
         ] {
             if let Some(value) = values.iter().find(|value| value.contains(['*', '/', ':'])) {
                 return Err(Failure::BadRequest(format!(
-                    "invalid excluded_{field} value {value:?}: a name constraint cannot contain a wildcard, scheme or port; use example.com, or .example.com for its subdomains only"
+                    "invalid excluded_{field} value {value:?}: a name constraint cannot contain a \
+                     wildcard, scheme or port; use example.com, or .example.com for its subdomains \
+                     only"
                 )));
             }
         }
@@ -103,6 +106,7 @@ impl NameConstraintSubtrees<'_> {
                 domain,
             ),
         ];
+
         let mut names = Vec::new();
         for (field, values, tag, encode, expected) in fields {
             for value in values {
@@ -143,7 +147,10 @@ fn encode_email(text: &str) -> Option<Vec<u8>> {
 }
 
 fn encode_uri_domain(text: &str) -> Option<Vec<u8>> {
-    encode_domain(text).filter(|_| text.parse::<IpAddr>().is_err())
+    if text.parse::<IpAddr>().is_ok() {
+        return None;
+    }
+    encode_domain(text)
 }
 
 /// Rejects a new certificate whose names violate the constraints on every path from its issuer, the first of `chain`, upwards.
@@ -160,9 +167,11 @@ pub(crate) fn check_chain(
     {
         return Ok(());
     }
+
     let names = constrained_names(subject, extensions)?;
     let mut violation = None;
-    let (mut pending, mut seen) = (Vec::from_iter(chain.first()), vec![0]);
+    let mut pending = Vec::from_iter(chain.first());
+    let mut seen = vec![0];
     while let Some(ca) = pending.pop() {
         if let Err(reason) = check_ca(ca, &names) {
             violation.get_or_insert(reason);
@@ -205,14 +214,16 @@ fn constrained_names(
         let (_, parsed) = <_>::from_der(&extension.value).map_err(|_| malformed())?;
         names = x509::parse_sans([&ParsedExtension::SubjectAlternativeName(parsed)])?;
     }
+
     let (_, subject) = X509Name::from_der(subject).map_err(|_| malformed())?;
     names
         .emails
         .extend(x509::attribute_values(&subject, asn1::EMAIL_ADDRESS));
+
     let is_leaf = find(asn1::BASIC_CONSTRAINTS)
         .is_none_or(|candidate| candidate.value == asn1::basic_constraints(None).value);
     if is_leaf && names.dns.is_empty() {
-        // Clients such as OpenSSL then take the common name for the host name.
+        // Without DNS SANs, clients such as OpenSSL use the common name as the host name.
         names.dns = x509::attribute_values(&subject, asn1::COMMON_NAME);
         names.dns.retain(|name| {
             name.contains('.') && is_hostname(name) && name.parse::<IpAddr>().is_err()
@@ -262,6 +273,7 @@ impl ConstrainedName<'_> {
                 .filter_map(|subtree| self.relation_to(&subtree.base))
                 .collect()
         };
+
         let permitted = relations(&constraints.permitted_subtrees);
         let excluded = relations(&constraints.excluded_subtrees);
         let reason = if excluded
@@ -282,7 +294,7 @@ impl ConstrainedName<'_> {
         })
     }
 
-    /// `None`: the subtree is of another type.
+    /// How the name relates to the subtree `base`. `None`: the subtree is for another type of name.
     fn relation_to(self, base: &GeneralName<'_>) -> Option<SubtreeRelation> {
         let is_inside = match (self, base) {
             (Self::Dns(name), GeneralName::DNSName(domain)) => {
@@ -309,6 +321,7 @@ impl ConstrainedName<'_> {
             }),
             _ => return None,
         };
+
         Some(match is_inside {
             Some(true) => SubtreeRelation::Inside,
             Some(false) => SubtreeRelation::Outside,

@@ -1,10 +1,10 @@
-//! Decides which work goes to the pool for CPU-heavy work. Small inputs stay inline, where they wait for no key generation.
+//! Decides which work runs in the CPU pool. Small inputs stay inline, so that they do not wait behind key generation.
 
 use strongroom_kit::{Failure, cpu_pool::run_on_cpu_pool};
 
-/// Bytes from which hashing, copying or PEM coding is heavy.
+/// The input size from which hashing, copying, and PEM encoding or decoding run in the pool.
 pub(crate) const MIN_POOL_BYTES: usize = 32 << 10;
-/// CRL entries from which parsing or encoding them is heavy.
+/// The number of CRL entries from which parsing or encoding them runs in the pool.
 pub(crate) const MIN_POOL_CRL_ENTRIES: usize = 256;
 
 /// Signatures queue by purpose, so that unauthenticated OCSP requests cannot crowd out certificates and CRLs.
@@ -24,7 +24,7 @@ pub(crate) async fn run_on_pool_if<T: Send + 'static>(
     }
 }
 
-/// Lets other requests run now and then, in a loop of storage reads that need not wait.
+/// Yields to other tasks periodically. For loops of storage reads, which may all complete without waiting.
 pub(crate) async fn yield_if_busy() {
     tokio::task::coop::consume_budget().await;
 }

@@ -1,8 +1,8 @@
 //! Builds and serves an issuer's complete and delta CRLs.
 //!
 //! Invariants
-//! - A CRL follows from what is stored: every node builds the same one, apart from its signature.
-//! - A complete CRL holds what was revoked up to its time; the delta holds the rest.
+//! - A CRL is determined by stored data: every node builds the same one, apart from its signature.
+//! - A complete CRL lists the revocations up to its own time, and the delta CRL lists the later ones.
 
 use std::sync::Arc;
 
@@ -24,14 +24,14 @@ use crate::{
     x509::{self, CrlHeader},
 };
 
-/// Which of an issuer's CRLs.
+/// The two kinds of CRL that an issuer has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CrlKind {
     Complete,
     Delta,
 }
 
-/// What is stored about a CRL, apart from its entries.
+/// The stored state and settings of a CRL at one moment, without its entries.
 struct CrlSnapshot {
     state: CrlStateRecord,
     config: CrlConfig,
@@ -40,13 +40,14 @@ struct CrlSnapshot {
 }
 
 impl CrlSnapshot {
-    /// Reads it, and renews the complete CRL if that is about to expire.
+    /// Reads the state and settings, and renews the complete CRL if it is about to expire.
     async fn load(cx: Cx<'_>, crl_id: &str, kind: CrlKind) -> Result<Self, Failure> {
         let (mut state, config) = load_state_and_config(cx, crl_id).await?;
         let expiry = duration_secs(&config.expiry);
         let grace = duration_secs(&config.auto_rebuild_grace_period).min(expiry / 2);
         let is_due = cx.request.now_ms >= add_seconds(state.complete_at, expiry - grace);
-        // The entries are those of committed positions: this request's renewal may fail.
+
+        // Take the entries from committed positions only, because this request's renewal may fail to commit.
         let base = if is_due {
             state.delta_position()
         } else {
@@ -57,6 +58,7 @@ impl CrlSnapshot {
             CrlKind::Delta => (Some(base), state.delta_position()),
         };
         let total_revocations = state.size;
+
         if is_due {
             state = state.record_rebuild(cx, crl_id)?;
         }
@@ -80,7 +82,7 @@ impl CrlSnapshot {
     }
 }
 
-/// Reads both as of one moment: a CRL number must never be signed with the settings of another.
+/// Reads the state and the settings as of one moment: a CRL number must never be signed with the settings of another number.
 async fn load_state_and_config(
     cx: Cx<'_>,
     crl_id: &str,
@@ -97,28 +99,30 @@ async fn load_state_and_config(
     Err(Failure::Overtaken)
 }
 
-/// The CRL of the issuer that `reference` names.
+/// Returns the current CRL of the issuer that `issuer_ref` resolves to, from the cache if possible.
 pub(crate) async fn current_crl(cx: Cx<'_>, issuer_ref: &str, kind: CrlKind) -> CrlBuildResult {
     let registry = PkiRegistry::load(cx).await?;
     let id = registry.resolve_issuer(issuer_ref)?;
     let crl_id = &cx.store.get_or_not_found::<PkiIssuer>(id).await?.crl;
     let mut snapshot = CrlSnapshot::load(cx, crl_id, kind).await?;
+
     let cache_key = format!("{}/{crl_id}/{kind:?}", cx.request.mount.accessor);
     let mut cache = crl_cache::lock(cache_key).await;
     if snapshot.version.is_committed && cache.get(&snapshot.version).is_none() {
-        // The newest version also serves all requests that are waiting.
+        // Reload under the lock, so that the newest version is built and also serves all waiting requests.
         snapshot = CrlSnapshot::load(cx, crl_id, kind).await?;
     }
     if let Some(built) = cache.get(&snapshot.version) {
         return built;
     }
+
     let signer = Box::pin(load_crl_signer(cx, &registry, id, crl_id)).await?;
     let built = Box::pin(build_crl(cx, &signer, &snapshot, kind, &mut cache)).await?;
     cache.store(snapshot.version, built.clone());
     built
 }
 
-/// So many seconds after a time in milliseconds.
+/// Adds `seconds` to a time in milliseconds.
 fn add_seconds(time_ms: u64, seconds: u64) -> u64 {
     time_ms.saturating_add(seconds.saturating_mul(1000))
 }
@@ -147,11 +151,12 @@ async fn load_crl_signer(
         }
     }
     Err(Failure::bad_request(
-        "cannot sign the CRL: no issuer with this subject and key has both the crl-signing usage and its private key in this mount",
+        "cannot sign the CRL: no issuer with this subject and key has both the crl-signing usage \
+         and its private key in this mount",
     ))
 }
 
-/// An outer error is not cached.
+/// Builds and signs a CRL. The caller caches an inner error, which would recur for this version, but not an outer one.
 async fn build_crl(
     cx: Cx<'_>,
     signer: &SigningIssuer,
@@ -173,6 +178,7 @@ async fn build_crl(
     if let Err(too_large) = config.check_size(entries.count()) {
         return Ok(Err(too_large));
     }
+
     let (base_number, modified) = match kind {
         CrlKind::Complete => (None, crl_state.complete_last_modified()),
         CrlKind::Delta => (
@@ -197,6 +203,7 @@ async fn build_crl(
         )),
         extensions,
     };
+
     let scheme = signer.revocation_scheme();
     let is_heavy = entries.der().len() >= cpu_work::MIN_POOL_BYTES;
     let unsigned =
@@ -230,11 +237,17 @@ async fn freshest_crl_extension(
 ) -> Result<Option<DerExtension>, Failure> {
     let urls = match effective_urls(cx, &signer.id, &signer.issuer).await {
         Ok(urls) => urls.delta_crl_distribution_points,
-        // A URL template that cannot be filled in stops issuance. It must not stop revocation.
+        // A URL template that cannot be expanded stops issuance, but it must not stop revocation.
         Err(Failure::BadRequest(_)) => Vec::new(),
         Err(other) => return Err(other),
     };
-    Ok((!urls.is_empty()).then(|| asn1::crl_distribution_points(asn1::FRESHEST_CRL, &urls)))
+    if urls.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(asn1::crl_distribution_points(
+        asn1::FRESHEST_CRL,
+        &urls,
+    )))
 }
 
 /// The CRL that the request's path names.
@@ -252,8 +265,7 @@ async fn crl_for_request_path(cx: Cx<'_>) -> CrlBuildResult {
     current_crl(cx, issuer_ref, kind).await
 }
 
-/// Adds `Last-Modified`, against which the API evaluates `If-Modified-Since`. A CRL that changes more than once in a second takes dates in
-/// the future, and those are not sent before they have come.
+/// Adds `Last-Modified`, against which the API evaluates `If-Modified-Since`. A CRL that changes more than once in a second gets a date in the future. The header is omitted until that date is reached.
 fn with_last_modified(cx: Cx<'_>, crl: &SignedCrl, mut response: Response) -> Response {
     if !crl.der.is_empty() && crl.last_modified <= time::ms_to_secs(cx.request.now_ms) {
         let date = time::secs_to_http_date(crl.last_modified);
@@ -264,7 +276,7 @@ fn with_last_modified(cx: Cx<'_>, crl: &SignedCrl, mut response: Response) -> Re
     response
 }
 
-/// The CRL in DER; empty if the mount has no issuer yet.
+/// Returns the CRL in DER. The body is empty if the mount has no default issuer yet.
 pub(crate) async fn read_crl_der(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let crl = crl_for_request_path(cx).await?;
     Ok(with_last_modified(
@@ -274,7 +286,7 @@ pub(crate) async fn read_crl_der(cx: Cx<'_>, (): ()) -> Result<Response, Failure
     ))
 }
 
-/// The CRL in PEM; empty if the mount has no issuer yet.
+/// Returns the CRL in PEM format. The body is empty if the mount has no default issuer yet.
 pub(crate) async fn read_crl_pem(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let crl = crl_for_request_path(cx).await?;
     let text = if crl.der.is_empty() {
@@ -293,7 +305,7 @@ pub(crate) struct CrlResponse {
     pub(crate) crl: String,
 }
 
-/// The CRL of one issuer in JSON.
+/// Returns an issuer's CRL in a JSON response.
 pub(crate) async fn read_crl_json(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let crl = crl_for_request_path(cx).await?;
     let response = CrlResponse {

@@ -1,4 +1,4 @@
-//! The signed CRLs that this process keeps in memory, and their entries. They are public.
+//! The in-memory cache of signed CRLs and their entries. It holds only public data.
 //!
 //! Invariants
 //! - Concurrent requests for one CRL wait for a single build.
@@ -43,21 +43,22 @@ impl SignedCrl {
 
     /// The CRL in PEM, which is encoded once.
     pub(crate) async fn pem(self: &Arc<Self>) -> Result<&str, Failure> {
-        let (crl, is_heavy) = (Arc::clone(self), self.der.len() >= cpu_work::MIN_POOL_BYTES);
+        let crl = Arc::clone(self);
+        let is_heavy = self.der.len() >= cpu_work::MIN_POOL_BYTES;
         let encode =
             cpu_work::run_on_pool_if(is_heavy, move || x509::encode_pem("X509 CRL", &crl.der));
         Ok(self.pem.get_or_try_init(|| encode).await?.as_str())
     }
 }
 
-/// A CRL, or why this version of it cannot be built, however often that is tried.
+/// A CRL, or a permanent error: building this version again would fail in the same way.
 pub(crate) type CrlBuildResult = Result<Arc<SignedCrl>, Failure>;
 
 /// Identifies the content of a CRL.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct CrlVersion {
     pub(crate) position: CrlPosition,
-    /// Otherwise a concurrent change may commit the same number and time.
+    /// Whether `position` is committed. If not, a concurrent change may commit other content with the same number and time.
     pub(crate) is_committed: bool,
 }
 
@@ -81,7 +82,7 @@ struct CrlCacheEntry {
     last_use: u64,
 }
 
-/// Exclusive access to what is cached of one CRL.
+/// Exclusive access to the cache slot of one CRL.
 pub(crate) struct CrlCacheGuard {
     cache_key: String,
     slot: OwnedMutexGuard<CrlCacheSlot>,
@@ -90,7 +91,7 @@ pub(crate) struct CrlCacheGuard {
     locked_at_use: u64,
 }
 
-/// Waits for the build of the CRL `name`, if one is in progress.
+/// Locks the slot of `cache_key`. Waits if another request is building that CRL.
 pub(crate) async fn lock(cache_key: String) -> CrlCacheGuard {
     let (slot, arrived_at_use) = lock_cache().touch_slot(&cache_key);
     let slot = slot.lock_owned().await;
@@ -118,13 +119,13 @@ impl CrlCacheGuard {
         self.slot.entries.clone()
     }
 
-    /// Keeps entries for the next build, even if this one fails.
+    /// Caches the entries for the next build, even if this one fails.
     pub(crate) fn store_entries(&mut self, entries: Arc<EncodedCrlEntries>) {
         self.slot.entries = Some(entries);
         self.update_size();
     }
 
-    /// Keeps a CRL. If its version is committed, that must have been read while this lock was held.
+    /// Caches a CRL. A committed `version` must have been read while this lock was held.
     pub(crate) fn store(&mut self, version: CrlVersion, built: CrlBuildResult) {
         self.slot.built = Some((version, built));
         self.slot.read_at_use = self.locked_at_use;
@@ -141,7 +142,7 @@ impl CrlCacheGuard {
             .entries
             .as_ref()
             .map_or(0, |value| value.memory_bytes());
-        // Its PEM is a third larger.
+        // Count the DER and its PEM encoding, which is a third larger.
         lock_cache().resize(&self.cache_key, der_len * 7 / 3 + entries_size);
     }
 }

@@ -41,12 +41,12 @@ impl EncodedCrlEntries {
         self.index.len()
     }
 
-    /// Bytes that it takes.
+    /// The heap memory in use, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.der.capacity() + self.index.capacity() * size_of::<(u64, usize)>()
     }
 
-    /// The entries of `span`, derived from those that are `known` if possible.
+    /// Returns the entries of `span`. Applies the logged changes to `cached` or to an empty delta if possible, and lists all revocations otherwise.
     pub(crate) async fn load(
         cx: Cx<'_>,
         crl_id: &str,
@@ -77,11 +77,13 @@ impl EncodedCrlEntries {
                 return cpu_work::run_on_pool_if(is_heavy, update).await;
             }
         }
+
         let names = cx
             .store
             .list(&revocation_store::crl_entries_folder(crl_id))
             .await?;
-        let (since, until) = (span.since.clone(), span.until.clone());
+        let since = span.since.clone();
+        let until = span.until.clone();
         let is_heavy = names.len() >= cpu_work::MIN_POOL_CRL_ENTRIES;
         cpu_work::run_on_pool_if(is_heavy, move || {
             Arc::new(Self::from_listing(&names, since, until))
@@ -106,6 +108,7 @@ impl EncodedCrlEntries {
         });
         let mut revocations: Vec<_> = revocations.collect();
         revocations.sort_unstable();
+
         let mut entries = Self {
             since,
             until,
@@ -126,6 +129,7 @@ impl EncodedCrlEntries {
             .filter_map(|entry| Some((entry.at, entry_der(&entry.serial, entry.at)?)))
             .collect();
         removed.sort_unstable();
+
         let mut entries = Self {
             since: self.since.clone(),
             until,
@@ -139,12 +143,14 @@ impl EncodedCrlEntries {
                 entries.push(revoked_at_ms, der);
             }
         };
+
         let mut rest = self.der.as_slice();
         for (revoked_at_ms, len) in &self.index {
             let (der, remaining) = rest.split_at(*len);
             push_unless_removed(*revoked_at_ms, der);
             rest = remaining;
         }
+
         for change in changes {
             let added = change.added.as_deref();
             if let Some(der) = added.and_then(|serial| entry_der(serial, change.at)) {
@@ -165,7 +171,7 @@ impl EncodedCrlEntries {
         self
     }
 
-    /// All entries in DER, one after the other.
+    /// The concatenated DER encodings of all entries.
     pub(crate) fn der(&self) -> &[u8] {
         &self.der
     }

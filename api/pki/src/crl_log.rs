@@ -2,8 +2,8 @@
 //!
 //! Invariants
 //! - Every change of a CRL's entries is [recorded](record_change) in the same command, and takes the next CRL number.
-//! - The times of one CRL's changes only grow, whatever the clocks of the nodes say.
-//! - The log is only a shortcut. Changes at feature level 1 are missing from it, and a restore replaces it. So a digest chains all changes,
+//! - The times of a CRL's changes increase strictly, even if the clocks of the nodes disagree.
+//! - The log is only an optimization. It lacks changes made at feature level 1, and a restore replaces it. So a digest chains all changes,
 //!   and [`changes_between`] returns them only if they lead to exactly the state that was requested.
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -12,7 +12,7 @@ use strongroom_kit::{Cx, Failure, Feature, Storable, StoredRecord};
 
 use crate::{cpu_work, time};
 
-/// Changes that the log retains for each CRL. Each overwrites the one that is this much older.
+/// The number of changes that the log retains for each CRL. It is a ring: a new change overwrites the oldest.
 const RETAINED_CHANGES: u64 = 1 << 16;
 /// Seconds by which `Last-Modified` may be later than a change. More than a request can be in flight, plus the clock skew between nodes.
 const MAX_LAST_MODIFIED_LEAD_SECS: i64 = 300;
@@ -20,18 +20,18 @@ const MAX_LAST_MODIFIED_LEAD_SECS: i64 = 300;
 /// The state of the CRLs of an issuer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct CrlStateRecord {
-    /// Grows with every revocation and every rebuild.
+    /// The latest CRL number. Every revocation and every rebuild increments it.
     number: u64,
-    /// When it last grew, in milliseconds since the Unix epoch.
+    /// Time of the latest change, in milliseconds since the Unix epoch.
     changed_at: u64,
     /// Number of the complete CRL.
     complete: u64,
-    /// The complete CRL has what was revoked by then.
+    /// Time of the complete CRL, in milliseconds since the Unix epoch. It lists the revocations up to this time.
     pub(crate) complete_at: u64,
-    /// Of the last change. `None` at feature level 1.
+    /// Stamp of the latest change. `None` at feature level 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stamp: Option<CrlChangeStamp>,
-    /// Of the complete CRL. `None` at feature level 1.
+    /// Stamp of the complete CRL. `None` at feature level 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     complete_stamp: Option<CrlChangeStamp>,
     /// The number of revocations. `None`: they have not been counted since feature level 1.
@@ -56,11 +56,11 @@ pub(crate) struct CrlPosition {
     pub(crate) number: u64,
     /// Milliseconds since the Unix epoch.
     pub(crate) changed_at_ms: u64,
-    /// Of all changes up to here. Empty at feature level 1.
+    /// Chained digest of all changes up to this position. Empty at feature level 1.
     digest: String,
 }
 
-/// A revocation.
+/// The serial number and time of a revocation.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct CrlLogEntry {
     pub(crate) serial: String,
@@ -68,7 +68,7 @@ pub(crate) struct CrlLogEntry {
     pub(crate) at: u64,
 }
 
-/// What one CRL number has changed.
+/// The change that one CRL number introduced.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CrlChange {
     number: u64,
@@ -76,7 +76,7 @@ pub(crate) struct CrlChange {
     pub(crate) at: u64,
     /// The serial number that was revoked.
     pub(crate) added: Option<String>,
-    /// What tidy has removed.
+    /// The revocations that tidy removed.
     pub(crate) removed: Vec<CrlLogEntry>,
 }
 
@@ -127,8 +127,7 @@ fn max_last_modified(changed_at_ms: u64) -> i64 {
     time::ms_to_secs(changed_at_ms).saturating_add(MAX_LAST_MODIFIED_LEAD_SECS)
 }
 
-/// HTTP dates count seconds, so each version takes a second of its own. Versions share one only at [`MAX_LAST_MODIFIED_LEAD_SECS`]: a date is not sent before
-/// it has come, and by then every change that shares it is committed.
+/// HTTP dates have a resolution of one second, so each version gets a later second than the previous one. Versions share a date only at the limit of [`MAX_LAST_MODIFIED_LEAD_SECS`]. That is safe because a date is not sent before it is reached, and by then every change that shares it is committed.
 fn next_last_modified(previous: i64, changed_at_ms: u64) -> i64 {
     let next = previous
         .max(time::ms_to_secs(changed_at_ms))
@@ -141,9 +140,7 @@ impl CrlPosition {
         Self {
             number,
             changed_at_ms,
-            digest: stamp
-                .map(|stamp_ref| stamp_ref.digest.clone())
-                .unwrap_or_default(),
+            digest: stamp.map(|stamp| stamp.digest.clone()).unwrap_or_default(),
         }
     }
 
@@ -163,7 +160,7 @@ fn log_slot_path(crl_id: &str, number: u64) -> String {
     format!("{crl_id}/{}", number % RETAINED_CHANGES)
 }
 
-/// Records a change of `crl`, and returns its new state. `completes`: the complete CRL is rebuilt, and the delta starts empty.
+/// Records a change of a CRL, and returns its new state. With `rebuilds_complete`, the complete CRL is rebuilt and the delta starts empty.
 pub(crate) async fn record_change(
     cx: Cx<'_>,
     crl_id: &str,
@@ -181,7 +178,7 @@ pub(crate) async fn record_change(
     )
 }
 
-/// Starts a CRL whose `size` entries were imported. It follows the CRL with this `number`, and the revocation of the time `latest_at`.
+/// Initializes the state of a CRL whose `size` entries were imported. Its number is greater than `number`, and its time is later than `last_revoked_ms`.
 pub(crate) fn start_imported_crl(
     cx: Cx<'_>,
     crl_id: &str,
@@ -221,8 +218,10 @@ fn append_change(
         ..CrlStateRecord::default()
     };
     if rebuilds_complete {
-        (state.complete, state.complete_at) = (change.number, change.at);
+        state.complete = change.number;
+        state.complete_at = change.at;
     }
+
     if cx.store.feature_level() >= Feature::VaultSettings.level() {
         let position = old.delta_position().followed_by(&change)?;
         let stamp = |previous| CrlChangeStamp {
@@ -241,6 +240,7 @@ fn append_change(
         cx.store
             .put(&log_slot_path(crl_id, change.number), &change)?;
     }
+
     cx.store.put(crl_id, &state)?;
     Ok(state)
 }
@@ -255,7 +255,9 @@ pub(crate) async fn changes_between(
     if to.number.saturating_sub(from.number) > RETAINED_CHANGES {
         return Ok(None);
     }
-    let (mut position, mut changes) = (from.clone(), Vec::new());
+
+    let mut position = from.clone();
+    let mut changes = Vec::new();
     while position.number < to.number {
         cpu_work::yield_if_busy().await;
         let number = position.number + 1;

@@ -17,13 +17,16 @@ use crate::{
     x509::{self, CrlHeader, RevokedCertificateEntry},
 };
 
-/// CRLs from which verifying their signatures is heavy work.
+/// The number of CRLs from which verifying their signatures runs in the CPU pool.
 const MIN_CRLS_FOR_CPU_POOL: usize = 8;
 
 /// Declares a request with the fields that both endpoints have.
 macro_rules! crl_request {
-    ($(#[$about:meta])* $name:ident { $($(#[$field_about:meta])* $field:ident: $kind:ty,)* }) => {
-        $(#[$about])*
+    (
+        $(#[$attribute:meta])*
+        $name:ident { $($(#[$field_attribute:meta])* $field:ident: $field_type:ty,)* }
+    ) => {
+        $(#[$attribute])*
         #[derive(Default, Deserialize, JsonSchema)]
         #[serde(default)]
         pub(crate) struct $name {
@@ -40,12 +43,17 @@ macro_rules! crl_request {
             /// Format of the returned CRL. `der` is base64-encoded.
             #[schemars(extend("enum" = ["pem", "der"], "default" = "pem"))]
             format: String,
-            $($(#[$field_about])* $field: $kind,)*
+            $($(#[$field_attribute])* $field: $field_type,)*
         }
 
         impl $name {
             fn options(&self) -> Result<CrlSigningOptions, Failure> {
-                CrlSigningOptions::new(self.crl_number, self.delta_crl_base_number, self.next_update, &self.format)
+                CrlSigningOptions::new(
+                    self.crl_number,
+                    self.delta_crl_base_number,
+                    self.next_update,
+                    &self.format,
+                )
             }
         }
     };
@@ -98,21 +106,26 @@ pub(crate) async fn resign_crls(
 ) -> Result<Response, Failure> {
     let options = params.options()?;
     let signer = SigningIssuer::load(cx, &params.issuer_ref, "crl-signing").await?;
-    let (crls, issuer) = (params.crls, signer.certificate_der.clone());
+    let crls = params.crls;
+    let issuer = signer.certificate_der.clone();
     let is_heavy = crls.len() >= MIN_CRLS_FOR_CPU_POOL
         || crls.iter().map(String::len).sum::<usize>() >= cpu_work::MIN_POOL_BYTES;
     let (entries, has_conflict) =
         cpu_work::run_on_pool_if(is_heavy, move || merge_crls(&crls, &issuer)).await??;
     let response = options.sign(cx, &signer, entries, Vec::new()).await?;
     if has_conflict {
-        return Ok(response.with_warning("Duplicate serial numbers with different revocation times detected, using the oldest revocation time"));
+        return Ok(response.with_warning(
+            "Duplicate serial numbers with different revocation times detected, using the oldest \
+             revocation time",
+        ));
     }
     Ok(response)
 }
 
-/// The encoded entries of all `crls`, and whether a serial number had several revocation times.
+/// Returns the encoded entries of all `crls`, and whether a serial number had several revocation times. The earliest time is used.
 fn merge_crls(crls: &[String], issuer: &[u8]) -> Result<(Vec<u8>, bool), Failure> {
-    let (mut merged, mut has_conflict) = (BTreeMap::new(), false);
+    let mut merged = BTreeMap::new();
+    let mut has_conflict = false;
     for (index, text) in crls.iter().enumerate() {
         let entries = verify_and_read_entries(text, issuer)
             .map_err(|reason| Failure::BadRequest(format!("CRL index: {index} {reason}")))?;
@@ -130,6 +143,7 @@ fn merge_crls(crls: &[String], issuer: &[u8]) -> Result<(Vec<u8>, bool), Failure
             }
         }
     }
+
     Ok((
         merged
             .values()
@@ -139,7 +153,7 @@ fn merge_crls(crls: &[String], issuer: &[u8]) -> Result<(Vec<u8>, bool), Failure
     ))
 }
 
-/// The entries of a CRL that the owner of the certificate `issuer` has signed.
+/// Verifies that a PEM-encoded CRL was signed by the CA certificate `issuer`, and returns its entries.
 fn verify_and_read_entries(
     text: &str,
     issuer: &[u8],
@@ -151,8 +165,10 @@ fn verify_and_read_entries(
     let Ok(([], crl)) = CertificateRevocationList::from_der(&block.der) else {
         return Err(Failure::bad_request("could not be parsed"));
     };
+
     let issuer = x509::parse_certificate(issuer)?;
-    let (tbs_cert_list, signature) = (crl.tbs_cert_list.as_ref(), &crl.signature_value.data);
+    let tbs_cert_list = crl.tbs_cert_list.as_ref();
+    let signature = &crl.signature_value.data;
     if crl.issuer().as_raw() != issuer.subject().as_raw()
         || !keys::verify_signature(
             issuer.public_key(),
@@ -163,6 +179,7 @@ fn verify_and_read_entries(
     {
         return Err(Failure::bad_request("was not signed by requested issuer"));
     }
+
     let entries = crl
         .iter_revoked_certificates()
         .map(|entry| RevokedCertificateEntry {
@@ -240,6 +257,7 @@ fn parse_extensions(requested: &[RequestedCrlExtension]) -> Result<Vec<DerExtens
         if extensions.iter().any(|earlier| earlier.oid == id) {
             return Err(invalid("duplicate extension id"));
         }
+
         let value =
             encoding::base64(&extension.value).map_err(|_| invalid("value is not base64"))?;
         extensions.push(DerExtension {
@@ -254,7 +272,6 @@ fn parse_extensions(requested: &[RequestedCrlExtension]) -> Result<Vec<DerExtens
 struct CrlSigningOptions {
     crl_number: u64,
     delta_base_number: Option<u64>,
-    /// Seconds.
     validity_secs: i64,
     is_der: bool,
 }
@@ -281,6 +298,7 @@ impl CrlSigningOptions {
             "der" => true,
             _ => return Err(Failure::bad_request("format must be pem or der")),
         };
+
         Ok(Self {
             crl_number,
             delta_base_number: delta_base_number
@@ -308,13 +326,13 @@ impl CrlSigningOptions {
             next_update: now.saturating_add(self.validity_secs),
             extensions,
         };
-        let (scheme, is_heavy) = (
-            signer.revocation_scheme(),
-            entries.len() >= cpu_work::MIN_POOL_BYTES,
-        );
+
+        let scheme = signer.revocation_scheme();
+        let is_heavy = entries.len() >= cpu_work::MIN_POOL_BYTES;
         let unsigned =
             cpu_work::run_on_pool_if(is_heavy, move || crl.tbs_der(scheme, &entries)).await?;
         let der = signer.key.sign_tbs(scheme, unsigned).await?;
+
         let is_der = self.is_der;
         let format = move || {
             if is_der {

@@ -14,9 +14,9 @@ use crate::{
     x509,
 };
 
-/// Certificates that one command removes: a revoked one takes about a kilobyte of it.
+/// The number of certificates that one command removes. A revoked certificate adds about a kilobyte to the command.
 const BATCH_SIZE: usize = 100;
-/// Attempts to commit a step, which conflicts with a concurrent rebuild of the same CRL.
+/// How often a step is attempted. Its commit conflicts with a concurrent rebuild of the same CRL.
 const MAX_COMMIT_ATTEMPTS: usize = 16;
 
 /// Indexes up to `limit` further certificates, and commits its progress. Returns whether all are indexed.
@@ -44,11 +44,11 @@ pub(crate) async fn backfill(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> 
 pub(crate) struct ExpiredCertificateSweep {
     /// Certificates that expired before this time are removed; `None`: none are.
     cutoff: Option<i64>,
-    /// As `cutoff`, for revoked certificates. They stay as long as their revocation, whose expiry only they tell.
+    /// Like `cutoff`, for revoked certificates. They are kept as long as their revocation, because only the certificate records the expiry.
     revoked_cutoff: Option<i64>,
     /// No candidate is accepted after this time.
     deadline: Option<Instant>,
-    /// The stored operation that this continues. Each step is conditional on it.
+    /// The stored tidy operation that this sweep continues. Each step is conditional on it.
     pending: Option<TidyCutoffs>,
     is_cancelled: bool,
     candidate_count: u64,
@@ -59,9 +59,9 @@ pub(crate) struct ExpiredCertificateSweep {
 
 struct ExpiryCandidate {
     serial: String,
-    /// `None`: it is not stored.
+    /// `None`: the certificate is not stored.
     not_after: Option<i64>,
-    /// The entry that has nominated it.
+    /// The index, and the time in it, under which the candidate was found. `None` in a scan.
     index_entry: Option<(TimeIndex, i64)>,
 }
 
@@ -74,7 +74,7 @@ impl ExpiredCertificateSweep {
         }
     }
 
-    /// Ends the sweep at `until`, or when `pending` is cancelled or replaced.
+    /// Stops the sweep at `deadline`, or when `pending` is cancelled or replaced.
     pub(crate) fn with_bounds(
         self,
         deadline: Option<Instant>,
@@ -87,7 +87,7 @@ impl ExpiredCertificateSweep {
         }
     }
 
-    /// Returns whether it has removed everything that is due.
+    /// Removes expired certificates within `limits`. Returns whether all that are due have been removed.
     pub(crate) async fn run(&mut self, cx: Cx<'_>, limits: TidyLimits) -> Result<bool, Failure> {
         if self.cutoff.or(self.revoked_cutoff).is_none() {
             return Ok(true);
@@ -95,6 +95,7 @@ impl ExpiredCertificateSweep {
         if !time_index::is_enabled(cx) {
             return self.run_by_scan(cx, limits.max_removals).await;
         }
+
         let is_indexed = backfill(cx, limits.max_backfill).await?;
         for (index, cutoff) in [(UNREVOKED, self.cutoff), (REVOKED, self.revoked_cutoff)] {
             let Some(cutoff) = cutoff else {
@@ -116,7 +117,7 @@ impl ExpiredCertificateSweep {
         Ok(is_indexed && !self.is_cancelled)
     }
 
-    /// As [`ExpiredCertificateSweep::run`] at feature level 1, which has no index.
+    /// Like [`ExpiredCertificateSweep::run`], at feature level 1, which has no index.
     async fn run_by_scan(&mut self, cx: Cx<'_>, limit: u64) -> Result<bool, Failure> {
         for serial in cert_store::list_serials(cx).await? {
             let candidate = ExpiryCandidate::load(cx, serial, None).await?;
@@ -191,7 +192,8 @@ impl ExpiredCertificateSweep {
 
     /// Removes the candidates that are due, and gives their CRLs new numbers. Returns the counts of certificates and revocations.
     async fn write_batch(&self, cx: Cx<'_>) -> Result<(u64, u64), Failure> {
-        let (mut certificates, mut revocations) = (0, 0);
+        let mut certificates = 0;
+        let mut revocations = 0;
         let mut removed_by_crl = BTreeMap::<String, Vec<CrlLogEntry>>::new();
         for candidate in &self.batch {
             let serial = candidate.serial.as_str();
@@ -206,6 +208,7 @@ impl ExpiredCertificateSweep {
                 expiry_index::add(cx, serial, not_after, revocation.is_some());
                 continue;
             }
+
             if let Some(revocation) = revocation {
                 let entry = revocation_store::remove(cx, serial, &revocation);
                 removed_by_crl
@@ -217,6 +220,7 @@ impl ExpiredCertificateSweep {
             cert_store::remove(cx, serial);
             certificates += 1;
         }
+
         for (crl_id, removed) in removed_by_crl {
             crl_log::record_change(cx, &crl_id, None, removed, true).await?;
         }

@@ -1,4 +1,4 @@
-//! Fuzz targets for `deploy/fuzz`: valid inputs, and what must hold for any other. They go through the endpoints of a mount in memory.
+//! Fuzz targets for `deploy/fuzz`: valid seed inputs, and the properties that must hold for any input. The targets call the endpoints of an in-memory mount.
 #![allow(clippy::unwrap_used, reason = "a panic is how a target reports")]
 
 use std::{
@@ -21,7 +21,7 @@ use crate::{
     x509::{self, TbsCertificate},
 };
 
-/// Returns valid inputs; checks one input, and returns whether the parser accepted it.
+/// A fuzz target: a function that returns valid inputs, and one that checks an input and returns whether the parser accepted it.
 pub type Parser = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
 /// OCSP requests, CSRs and imported certificates.
@@ -34,7 +34,7 @@ pub const DER: &[Parser] = &[
 pub const JOSE: &[Parser] = &[(crate::acme::fuzz::seeds, crate::acme::fuzz::check)];
 
 static TABLE: LazyLock<Endpoints> = LazyLock::new(crate::endpoints);
-/// The same in every run, as are its signatures.
+/// A fixed Ed25519 key, so that its signatures are the same in every run.
 static KEY: LazyLock<PkiPrivateKey> = LazyLock::new(|| {
     let pair = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap();
     PkiPrivateKey::parse_der_blocking(pair.to_pkcs8v1().unwrap().as_ref()).unwrap()
@@ -57,7 +57,7 @@ static CA: LazyLock<Vec<u8>> = LazyLock::new(|| {
     };
     unwrap_ready(certificate.sign(&KEY, PkiSignatureScheme::Ed25519))
 });
-/// Has [`CA`] as its issuer. Nothing is committed to it afterwards.
+/// A mount with [`CA`] as its issuer. Nothing is committed to it after setup.
 static MOUNT: LazyLock<std::sync::Mutex<TestMount<'static>>> = LazyLock::new(|| {
     let mount = TestMount::new(&TABLE);
     let key = x509::encode_pem("PRIVATE KEY", &KEY.to_pkcs8().unwrap());
@@ -65,14 +65,19 @@ static MOUNT: LazyLock<std::sync::Mutex<TestMount<'static>>> = LazyLock::new(|| 
     mount
         .run_blocking(Operation::Write, "config/ca", bundle)
         .unwrap();
-    let role = json!({ "allow_any_name": true, "key_type": "any", "allowed_uri_sans": "*", "allowed_other_sans": "*" });
+    let role = json!({
+        "allow_any_name": true,
+        "key_type": "any",
+        "allowed_uri_sans": "*",
+        "allowed_other_sans": "*",
+    });
     mount
         .run_blocking(Operation::Write, "roles/any", role)
         .unwrap();
     mount.into()
 });
 
-/// Software keys and a mount in memory never wait.
+/// Runs a future that is ready at once. Software keys and an in-memory mount never wait.
 fn poll_once<T>(future: impl Future<Output = T>) -> T {
     let result = match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => Some(result),
@@ -85,7 +90,7 @@ fn unwrap_ready(future: impl Future<Output = Result<Vec<u8>, Failure>>) -> Vec<u
     poll_once(future).unwrap()
 }
 
-/// The response to a write, which is not committed. Bad input is never an internal error.
+/// Sends a write request without committing it, and returns the body of a successful response. Asserts that bad input causes no internal error.
 fn send_write(path: &str, fields: &Value, body: &[u8]) -> Option<Vec<u8>> {
     let mut mount = MOUNT.lock().unwrap();
     mount.body = body.to_vec();
@@ -119,6 +124,7 @@ fn alt_names() -> DerExtension {
 
 fn ocsp_seeds() -> Vec<Vec<u8>> {
     let ca = x509::parse_certificate(&CA).unwrap();
+
     let id = sequence(|der| {
         der.next().write_sequence(|der| {
             let sha256 = to_oid(&[2, 16, 840, 1, 101, 3, 4, 2, 1]);
@@ -131,6 +137,7 @@ fn ocsp_seeds() -> Vec<Vec<u8>> {
         }
         der.next().write_u32(4711);
     });
+
     let nonce = DerExtension::new(&[1, 3, 6, 1, 5, 5, 7, 48, 1, 2], false, vec![7; 16]);
     let nonce = asn1::encode_extensions(&[nonce]);
     let request = sequence(|der| {
@@ -147,7 +154,7 @@ fn ocsp_seeds() -> Vec<Vec<u8>> {
     vec![request]
 }
 
-/// The response is well-formed.
+/// Checks that the response to any OCSP request is well-formed.
 fn check_ocsp(input: &[u8]) -> bool {
     let response = send_write("ocsp", &json!({}), input);
     assert!(response.as_deref().is_none_or(lengths_fit));
@@ -167,7 +174,7 @@ fn csr_seeds() -> Vec<Vec<u8>> {
     vec![info]
 }
 
-/// A certificate that is issued for a CSR parses, and is no CA.
+/// Checks that a certificate issued for any CSR can be parsed and is not a CA certificate.
 fn check_csr(input: &[u8]) -> bool {
     let csr = unwrap_ready(KEY.sign_tbs(PkiSignatureScheme::Ed25519, input.to_vec()));
     let fields = json!({ "csr": x509::encode_pem("CERTIFICATE REQUEST", &csr), "ttl": "1h" });

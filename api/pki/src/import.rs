@@ -25,43 +25,43 @@ pub use crate::acme::import::{
 #[allow(deprecated)]
 pub use crate::compat::import::*;
 
-/// Stands for the CRL of revocations that no issuer publishes.
+/// The CRL ID of revocations that no issuer publishes.
 const UNASSIGNED_CRL_ID: &str = "unassigned";
 
 /// An issuer of the other server.
 #[derive(Default)]
 pub struct ImportedPkiIssuer {
-    /// Its ID.
+    /// ID of the issuer.
     pub id: String,
-    /// Empty if it has none.
+    /// Name of the issuer. Empty if it has none.
     pub name: String,
-    /// In PEM format.
+    /// Certificate of the issuer, in PEM format.
     pub certificate: String,
-    /// As in the field `usage`.
+    /// The allowed operations, named as in the issuer setting `usage`.
     pub usage: Vec<&'static str>,
-    /// As the field of this name.
+    /// Value of the issuer setting `leaf_not_after_behavior`.
     pub leaf_not_after_behavior: &'static str,
-    /// As the field of this name.
+    /// Value of the issuer setting `revocation_signature_algorithm`.
     pub revocation_signature_algorithm: &'static str,
-    /// In PEM format. It only decides the order of the chain, which is open if there are cross-signed or reissued issuers.
+    /// CA chain in PEM format. It only determines the order of the chain, which is ambiguous if there are cross-signed or reissued issuers.
     pub ca_chain: Vec<String>,
-    /// IDs of issuers.
+    /// IDs of the issuers in the manual chain.
     pub manual_chain: Vec<String>,
-    /// Milliseconds since the Unix epoch; 0 if it is not revoked.
+    /// Revocation time, in milliseconds since the Unix epoch. 0 if the issuer is not revoked.
     pub revoked_ms: u64,
-    /// The fields of `config/urls`.
+    /// The issuer's own URLs, as the fields of `config/urls`.
     pub urls: RequestFields,
-    /// None of its CRLs has had a higher number.
+    /// An upper bound of the numbers of the issuer's CRLs so far.
     pub crl_number: u64,
 }
 
-/// What revocations are matched against.
+/// The data of an imported issuer that revocations are matched against.
 struct ImportedIssuerSummary {
     der: Vec<u8>,
     subject: Vec<u8>,
     crl_id: String,
     revoked_ms: u64,
-    /// In DER.
+    /// The DER-encoded CA chain, in the order of the other server.
     ca_chain: Vec<Vec<u8>>,
 }
 
@@ -72,14 +72,12 @@ struct ImportedCrlState {
     size: u64,
 }
 
-/// The import of one mount. Add keys and issuers, defaults, revocations and certificates in this order, and then finish it. The rows of keys
-/// and issuers must stay readable. A call that fails changes nothing here.
+/// The import of one mount. Add keys and issuers, defaults, revocations and certificates in this order, and then call [`Self::finish`]. The stored keys and issuers must stay readable until then. A call that fails leaves this value unchanged.
 #[derive(Default)]
 pub struct PkiMountImport {
     registry: PkiRegistry,
     issuers: BTreeMap<String, ImportedIssuerSummary>,
     crls: BTreeMap<String, ImportedCrlState>,
-    /// Serial numbers.
     revoked_serials: BTreeSet<String>,
     orphans: u64,
 }
@@ -99,7 +97,8 @@ impl PkiMountImport {
             .find_map(|block| PkiPrivateKey::parse_der_blocking(&block.der));
         let key = key.ok_or_else(|| {
             Failure::bad_request(
-                "the key is not RSA of at least 2048 bits, P-256, P-384, P-521 or Ed25519; its issuers cannot sign",
+                "the key is not RSA of at least 2048 bits, P-256, P-384, P-521 or Ed25519; its \
+                 issuers cannot sign",
             )
         })?;
         put_key(cx, id, &key)?;
@@ -113,6 +112,7 @@ impl PkiMountImport {
             .ok_or_else(|| Failure::bad_request("failed to parse the certificate"))?;
         let parsed = x509::parse_certificate(&der)?;
         x509::check_subject_and_key(parsed.subject(), parsed.public_key())?;
+
         let has_usage = |usage: &&str| match *usage {
             "read-only" => true,
             "crl-signing" if !x509::may_sign_crls(&parsed) => false,
@@ -135,6 +135,7 @@ impl PkiMountImport {
             ..PkiIssuer::default()
         };
         cx.store.put(&imported.id, &issuer)?;
+
         let state = self.crls.entry(issuer.crl.clone()).or_default();
         state.number = state.number.max(imported.crl_number);
         let ca_chain = imported.ca_chain.iter();
@@ -178,6 +179,7 @@ impl PkiMountImport {
         if self.revoked_serials.contains(&serial) {
             return Ok(());
         }
+
         let named_issuer = self
             .issuers
             .get(issuer_id)
@@ -188,10 +190,11 @@ impl PkiMountImport {
         };
         let is_orphan = signer.is_none() && self.issuers.values().all(|issuer| issuer.der != der);
         let default_issuer = self.issuers.get(&self.registry.default_issuer);
-        let publisher = signer.or(default_issuer.filter(|_| is_orphan));
+        let publisher = if is_orphan { default_issuer } else { signer };
         let crl_id = publisher
             .map_or(UNASSIGNED_CRL_ID, |issuer| issuer.crl_id.as_str())
             .to_owned();
+
         cert_store::put(cx, &serial, der, not_after);
         self.add_to_crl(cx, serial, not_after, crl_id, revoked_at_ms)?;
         self.orphans += u64::from(is_orphan);
@@ -204,7 +207,7 @@ impl PkiMountImport {
         self.orphans
     }
 
-    /// Adds a certificate in DER, unless its revocation has.
+    /// Adds a certificate in DER, unless [`Self::add_revocation`] has already stored it.
     pub fn add_certificate(&self, cx: Cx<'_>, der: &[u8]) -> Result<(), Failure> {
         let (serial, not_after) = serial_and_expiry(der)?;
         if !self.revoked_serials.contains(&serial) {
@@ -213,7 +216,7 @@ impl PkiMountImport {
         Ok(())
     }
 
-    /// Stores the register and the state of each CRL. Unless it `has_all_revocations`, no issuer may sign CRLs or OCSP responses.
+    /// Stores the registry and the state of each CRL. Unless `has_all_revocations` is set, no issuer may sign CRLs or OCSP responses.
     pub async fn finish(mut self, cx: Cx<'_>, has_all_revocations: bool) -> Result<(), Failure> {
         self.add_revoked_issuers_to_crls(cx)?;
         for (crl_id, state) in &self.crls {
@@ -225,20 +228,24 @@ impl PkiMountImport {
                 state.size,
             )?;
         }
-        for id in self.issuers.keys().filter(|_| !has_all_revocations) {
-            let mut issuer = cx.store.get_or_not_found::<PkiIssuer>(id).await?;
-            issuer
-                .usage
-                .retain(|usage| !matches!(usage.as_str(), "crl-signing" | "ocsp-signing"));
-            cx.store.put(id, &issuer)?;
+
+        if !has_all_revocations {
+            for id in self.issuers.keys() {
+                let mut issuer = cx.store.get_or_not_found::<PkiIssuer>(id).await?;
+                issuer
+                    .usage
+                    .retain(|usage| !matches!(usage.as_str(), "crl-signing" | "ocsp-signing"));
+                cx.store.put(id, &issuer)?;
+            }
         }
+
         relink_issuers(cx, &mut self.registry, None).await?;
         self.order_chains(cx).await?;
         expiry_index::skip_backfill(cx)?;
         self.registry.save(cx)
     }
 
-    /// Clients keep getting each chain in the order that they know.
+    /// Sorts each CA chain as the other server did, so that clients keep receiving the same order.
     async fn order_chains(&self, cx: Cx<'_>) -> Result<(), Failure> {
         for (id, summary) in &self.issuers {
             let position_in_chain = |member: &String| {
@@ -291,7 +298,7 @@ impl PkiMountImport {
         Ok(())
     }
 
-    /// The issuer of a certificate, other than itself. The key identifier is enough: the signature algorithm may be obsolete.
+    /// Finds the issuer of a certificate, other than itself. A matching key identifier suffices, because the signature algorithm may be obsolete.
     fn find_issuer_of(&self, der: &[u8]) -> Result<Option<&ImportedIssuerSummary>, Failure> {
         let certificate = x509::parse_certificate(der)?;
         let key_id = x509::authority_key_id(der)?;

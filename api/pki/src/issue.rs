@@ -1,8 +1,8 @@
-//! `issue`, `sign`, `sign-verbatim`: certificates for those who use a role.
+//! `issue`, `sign` and `sign-verbatim`: issues leaf certificates.
 //!
 //! Invariants
-//! - Who signs is said by the role, or by the path: never by a field, which no policy looks at. (`sign-verbatim` without a role has none.)
-//! - A certificate costs one write and one index entry at most, and its lease if it has one, whatever there is already.
+//! - The role or the path selects the issuer, never a request field, which no policy checks. The exception is `sign-verbatim` without a role.
+//! - A certificate costs at most one write, one index entry and its lease, however many certificates exist.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
@@ -22,14 +22,17 @@ use crate::{
     x509::{self, VerifiedCsr},
 };
 
-/// Declares the fields of a request for a certificate: its own, and those about names and times which all have.
+/// Declares a certificate request type: the given fields, plus the name, validity and format fields that all such requests share.
 macro_rules! with_names {
-    ($(#[$about:meta])* $name:ident { $($(#[$field_about:meta])* $field:ident: $kind:ty,)* }) => {
-        $(#[$about])*
+    (
+        $(#[$attribute:meta])*
+        $name:ident { $($(#[$field_attribute:meta])* $field:ident: $field_type:ty,)* }
+    ) => {
+        $(#[$attribute])*
         #[derive(Default, serde::Deserialize, schemars::JsonSchema)]
         #[serde(default)]
         pub(crate) struct $name {
-            $($(#[$field_about])* pub(crate) $field: $kind,)*
+            $($(#[$field_attribute])* pub(crate) $field: $field_type,)*
             /// Common name (CN) of the subject.
             pub(crate) common_name: String,
             /// Comma-separated DNS and email subject alternative names (SANs).
@@ -62,8 +65,8 @@ macro_rules! with_names {
         }
 
         impl $name {
-            /// Whom it is for, and how long.
-            pub(crate) fn wanted(&self) -> $crate::template::RequestedCertificateFields {
+            /// The names and the validity period that the request asks for.
+            pub(crate) fn requested_fields(&self) -> $crate::template::RequestedCertificateFields {
                 $crate::template::RequestedCertificateFields {
                     common_name: self.common_name.clone(),
                     alt_names: self.alt_names.clone(),
@@ -79,8 +82,10 @@ macro_rules! with_names {
                 }
             }
 
-            /// How it shall be answered.
-            pub(crate) fn form(&self) -> Result<$crate::issue::PkiOutputFormat, strongroom_kit::Failure> {
+            /// The requested encoding of the certificate and the private key in the response.
+            pub(crate) fn output_format(
+                &self,
+            ) -> Result<$crate::issue::PkiOutputFormat, strongroom_kit::Failure> {
                 $crate::issue::PkiOutputFormat::parse(&self.format, &self.private_key_format)
             }
         }
@@ -88,7 +93,7 @@ macro_rules! with_names {
 }
 pub(crate) use with_names;
 
-/// How certificates and keys are written in an answer.
+/// How certificates and keys are encoded in a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PkiOutputFormat {
     is_der: bool,
@@ -97,7 +102,7 @@ pub(crate) struct PkiOutputFormat {
 }
 
 impl PkiOutputFormat {
-    /// The errors are Vault's.
+    /// Parses the request fields `format` and `private_key_format`. The errors follow Vault's.
     pub(crate) fn parse(format: &str, private_key_format: &str) -> Result<Self, Failure> {
         if !matches!(format, "" | "pem" | "der" | "pem_bundle") {
             return Err(Failure::bad_request(
@@ -127,12 +132,12 @@ impl PkiOutputFormat {
         self.encode("CERTIFICATE", der)
     }
 
-    /// A CSR; as a bundle with its key, if that is exported.
+    /// Encodes a CSR. With `pem_bundle`, an exported `key` precedes it.
     pub(crate) fn encode_csr(self, key: Option<&Secret>, der: &[u8]) -> Secret {
         self.join_bundle(key, self.encode("CERTIFICATE REQUEST", der), &[])
     }
 
-    /// A private key, wiped.
+    /// Encodes a private key, in buffers that are zeroized on drop.
     pub(crate) fn encode_private_key(self, key: &PkiPrivateKey) -> Result<Secret, Failure> {
         let (label, der) = if self.is_pkcs8 {
             ("PRIVATE KEY", key.to_pkcs8()?)
@@ -148,7 +153,7 @@ impl PkiOutputFormat {
         Ok(text.into())
     }
 
-    /// What stands under `certificate`: alone, or with everything else that a server wants to read.
+    /// The response field `certificate`: the certificate alone or, with `pem_bundle`, the private key, the certificate and the CA chain.
     pub(crate) fn encode_bundle(
         self,
         key: Option<&Secret>,
@@ -273,12 +278,12 @@ async fn load_role(cx: Cx<'_>, name: &str) -> Result<PkiRole, Failure> {
     role.expand_identity_templates(cx).await
 }
 
-/// Makes a key and a certificate for it.
+/// Generates a private key and issues a certificate for it.
 pub(crate) async fn issue_certificate(
     cx: Cx<'_>,
     params: IssueCertificateRequest,
 ) -> Result<Response, Failure> {
-    let format = params.form()?;
+    let format = params.output_format()?;
     let role = load_role(cx, &params.role).await?;
     let mut warnings = Vec::new();
     let kind = if role.key_type != "any" {
@@ -289,20 +294,23 @@ pub(crate) async fn issue_certificate(
         PkiKeyType::parse(&role.key_type, role.key_bits)?
     } else if params.key_type.is_empty() {
         return Err(Failure::bad_request(
-            "a role with the key type \"any\" cannot generate a key; set key_type in the request or in the role",
+            "a role with the key type \"any\" cannot generate a key; set key_type in the request \
+             or in the role",
         ));
     } else {
         PkiKeyType::parse(&params.key_type, params.key_bits)?
     };
+
     let signer = load_signer(cx, &role).await?;
     let requested = RequestedCertificateFields {
         user_ids: params.user_ids.clone(),
-        ..params.wanted()
+        ..params.requested_fields()
     };
     let mut template = build_template(cx, &role, &requested, None, &signer)?;
     let key = PkiPrivateKey::generate(kind).await?;
     template.warnings.extend(warnings);
     let public = key.public_key_der()?;
+
     let draft = CertificateDraft {
         role: &role,
         signer: &signer,
@@ -336,14 +344,14 @@ fn build_template(
     CertificateTemplate::build(cx, role, requested, csr, Some(&issuer), behavior)
 }
 
-/// The DER of a request for a certificate. The errors are Vault's.
+/// Decodes a PEM-encoded CSR to DER. The errors follow Vault's.
 pub(crate) fn decode_csr_pem(text: &str) -> Result<Vec<u8>, Failure> {
     if text.is_empty() {
         return Err(Failure::bad_request("\"csr\" is empty"));
     }
     let blocks =
         pem::blocks(text).map_err(|reason| Failure::BadRequest(format!("csr: {reason}")))?;
-    // In a bundle it follows its key.
+    // In a bundle, the CSR follows its private key.
     let labelled = blocks
         .iter()
         .find(|block| block.label.ends_with("CERTIFICATE REQUEST"));
@@ -353,17 +361,19 @@ pub(crate) fn decode_csr_pem(text: &str) -> Result<Vec<u8>, Failure> {
     }
 }
 
-/// Whether a role takes a key that somebody else has made.
+/// Checks the type and size of the CSR's key against the role.
 pub(crate) fn check_csr_key(role: &PkiRole, csr: &VerifiedCsr<'_>) -> Result<(), Failure> {
     let kind = csr
         .key_type()
         .ok_or_else(|| Failure::bad_request("could not parse CSR's public key"))?;
+
     if role.key_type != "any" && role.key_type != kind.name() {
         return Err(Failure::BadRequest(format!(
             "role requires keys of type {}",
             role.key_type
         )));
     }
+
     let min_bits = match (kind, role.key_type.as_str()) {
         (PkiKeyType::Rsa(_), "any") => 2048,
         (PkiKeyType::Rsa(_), _) => role.key_bits.max(2048),
@@ -379,17 +389,18 @@ pub(crate) fn check_csr_key(role: &PkiRole, csr: &VerifiedCsr<'_>) -> Result<(),
     Ok(())
 }
 
-/// Makes a certificate for a key that the client has.
+/// Signs a CSR according to a role.
 pub(crate) async fn sign_csr(cx: Cx<'_>, params: SignCsrRequest) -> Result<Response, Failure> {
-    let format = params.form()?;
+    let format = params.output_format()?;
     let role = load_role(cx, &params.role).await?;
     let der = decode_csr_pem(&params.csr)?;
     let csr = VerifiedCsr::parse_and_verify(&der)?;
     check_csr_key(&role, &csr)?;
+
     let signer = load_signer(cx, &role).await?;
     let requested = RequestedCertificateFields {
         user_ids: params.user_ids.clone(),
-        ..params.wanted()
+        ..params.requested_fields()
     };
     let mut template = build_template(cx, &role, &requested, Some(&csr), &signer)?;
     template
@@ -404,6 +415,7 @@ pub(crate) async fn sign_csr(cx: Cx<'_>, params: SignCsrRequest) -> Result<Respo
             .warnings
             .push(IGNORED_CONSTRAINTS_WARNING.to_owned());
     }
+
     let draft = CertificateDraft {
         role: &role,
         signer: &signer,
@@ -448,12 +460,12 @@ fn csr_override_warnings(role: &PkiRole, requested: &RequestedCertificateFields)
         .collect()
 }
 
-/// Signs what a request for a certificate says, for those who may have anything signed.
+/// Signs a CSR with its own subject and extensions. No name restrictions apply, so access to this endpoint allows any name.
 pub(crate) async fn sign_verbatim(
     cx: Cx<'_>,
     params: SignVerbatimRequest,
 ) -> Result<Response, Failure> {
-    let format = params.form()?;
+    let format = params.output_format()?;
     let mut role = PkiRole {
         key_usage: params
             .key_usage
@@ -467,6 +479,7 @@ pub(crate) async fn sign_verbatim(
         issuer_ref: params.issuer_ref.clone(),
         ..PkiRole::unrestricted()
     };
+
     if !params.role.is_empty() {
         let named_role = load_role(cx, &params.role).await?;
         role.ttl = named_role.ttl;
@@ -476,18 +489,20 @@ pub(crate) async fn sign_verbatim(
         role.issuer_ref = named_role.issuer_ref;
         role.not_before_duration = named_role.not_before_duration;
     }
+
     let der = decode_csr_pem(&params.csr)?;
     let csr = VerifiedCsr::parse_and_verify(&der)?;
     check_csr_key(&role, &csr)?;
     let signer = load_signer(cx, &role).await?;
     let requested = RequestedCertificateFields {
         exclude_cn_from_sans: true,
-        ..params.wanted()
+        ..params.requested_fields()
     };
     let mut template = build_template(cx, &role, &requested, Some(&csr), &signer)?;
     template
         .warnings
         .extend(csr_override_warnings(&role, &requested));
+
     let mut extra_extensions = verbatim_extensions(&csr);
     for extension in csr.extensions() {
         if let ParsedExtension::BasicConstraints(constraints) = extension.parsed_extension() {
@@ -503,6 +518,7 @@ pub(crate) async fn sign_verbatim(
             }
         }
     }
+
     let draft = CertificateDraft {
         role: &role,
         signer: &signer,
@@ -519,7 +535,7 @@ pub(crate) async fn sign_verbatim(
     draft.sign_and_respond(cx, options).await
 }
 
-/// Extensions that are taken over as they are. Who signs, and whether this is an authority, is not for the request to say.
+/// The extensions of a CSR that are copied unchanged. A CSR cannot set the authority key identifier or the basic constraints.
 pub(crate) fn verbatim_extensions(csr: &VerifiedCsr<'_>) -> Vec<DerExtension> {
     let extensions = csr.extensions().iter().filter_map(x509::copy_extension);
     extensions
@@ -530,20 +546,20 @@ pub(crate) fn verbatim_extensions(csr: &VerifiedCsr<'_>) -> Vec<DerExtension> {
         .collect()
 }
 
-/// A certificate that is about to be made.
+/// A certificate that is ready to be signed.
 pub(crate) struct CertificateDraft<'a> {
     pub(crate) role: &'a PkiRole,
     pub(crate) signer: &'a SigningIssuer,
     pub(crate) template: CertificateTemplate,
     /// DER of the `SubjectPublicKeyInfo`.
     pub(crate) public_key_der: &'a [u8],
-    /// Take the place of extensions that would be there.
+    /// Added to the standard extensions, replacing any with the same OID.
     pub(crate) extra_extensions: Vec<DerExtension>,
-    /// DER, in the place of what the template says.
+    /// A DER-encoded subject that replaces the template's.
     pub(crate) subject_override: Option<&'a [u8]>,
 }
 
-/// How it is answered.
+/// What the response contains besides the certificate, and how it is encoded.
 pub(crate) struct IssueResponseOptions<'a> {
     pub(crate) format: PkiOutputFormat,
     pub(crate) without_roots: bool,
@@ -565,12 +581,14 @@ impl CertificateDraft<'_> {
         if role.basic_constraints_valid_for_non_ca {
             extensions.push(asn1::basic_constraints(None));
         }
+
         let (_, spki) = SubjectPublicKeyInfo::from_der(self.public_key_der)
             .map_err(|_| Failure::bad_request("failed to parse the public key"))?;
         extensions.push(template::computed_skid_extension(&spki));
         let urls = effective_urls(cx, &self.signer.id, &self.signer.issuer).await?;
         extensions.extend(template::issuer_extensions(self.signer, &urls)?);
         extensions.extend(self.template.san_extension()?);
+
         let policies = role.policy_identifiers.iter();
         let policies: Vec<_> = policies
             .filter_map(|text| role::parse_policy(text))
@@ -578,6 +596,7 @@ impl CertificateDraft<'_> {
         if !policies.is_empty() {
             extensions.push(asn1::certificate_policies(&policies));
         }
+
         for extra in &self.extra_extensions {
             extensions.retain(|extension| extension.oid != extra.oid);
             extensions.push(extra.clone());
@@ -585,13 +604,13 @@ impl CertificateDraft<'_> {
         Ok(extensions)
     }
 
-    /// Signs it, and stores it unless the role says otherwise. Returns its serial number and DER.
+    /// Signs the certificate, and stores it unless the role has `no_store`. Returns its serial number and DER.
     pub(crate) async fn sign_and_store(&self, cx: Cx<'_>) -> Result<(String, Vec<u8>), Failure> {
         self.sign_and_store_with_chain(cx, &self.signer.chain_der(cx).await?)
             .await
     }
 
-    /// As [`CertificateDraft::sign`], for a caller that has loaded the signer's `chain`.
+    /// Like [`CertificateDraft::sign_and_store`], for a caller that has loaded the signer's `chain`.
     pub(crate) async fn sign_and_store_with_chain(
         &self,
         cx: Cx<'_>,
@@ -604,11 +623,13 @@ impl CertificateDraft<'_> {
                 "the certificate's notAfter would be beyond the expiration of its issuer",
             ));
         }
+
         let serial = x509::generate_serial()?;
         let extensions = self.build_extensions(cx).await?;
         let issuer = x509::parse_certificate(&self.signer.certificate_der)?;
         let subject = self.template.subject.to_der();
         let subject = self.subject_override.unwrap_or(&subject);
+        // Name constraints apply along the computed chain, even if a manual chain omits a CA.
         if self.signer.issuer.manual_chain.is_empty() {
             constraints::check_chain(chain, subject, &extensions)?;
         } else {
@@ -618,6 +639,7 @@ impl CertificateDraft<'_> {
                 &extensions,
             )?;
         }
+
         let certificate = x509::TbsCertificate {
             serial: &serial,
             issuer: issuer.subject().as_raw(),
@@ -630,6 +652,7 @@ impl CertificateDraft<'_> {
         let key = &self.signer.key;
         let scheme = key.signature_scheme(self.role.signature_bits, self.role.use_pss);
         let der = certificate.sign(key, scheme).await?;
+
         let serial = x509::colon_hex(&serial);
         if !self.role.no_store {
             cert_store::put(cx, &serial, &der, self.template.not_after);
@@ -637,7 +660,7 @@ impl CertificateDraft<'_> {
         Ok((serial, der))
     }
 
-    /// The same as an answer.
+    /// Signs and stores the certificate, and builds the response, with a lease if the role has `generate_lease`.
     pub(crate) async fn sign_and_respond(
         self,
         cx: Cx<'_>,
@@ -646,6 +669,7 @@ impl CertificateDraft<'_> {
         let format = options.format;
         let mut chain = self.signer.chain_der(cx).await?;
         let (serial_number, der) = self.sign_and_store_with_chain(cx, &chain).await?;
+
         if options.without_roots {
             chain.retain(|der| !is_self_signed(der));
         }
@@ -657,6 +681,7 @@ impl CertificateDraft<'_> {
             .private_key
             .map(|key| format.encode_private_key(key))
             .transpose()?;
+
         let issued = IssueCertificateResponse {
             authority_key_id: x509::authority_key_id(&der)?,
             certificate: format.encode_bundle(private_key.as_ref(), &der, &ca_chain),
@@ -668,6 +693,7 @@ impl CertificateDraft<'_> {
             private_key_type: options.private_key.map(|key| key.key_type().name()),
             serial_number,
         };
+
         let mut response = Response::from_data(&issued)?;
         if self.role.generate_lease {
             let lease = revocation::certificate_lease(cx, issued.serial_number, issued.expiration)?;
@@ -678,7 +704,7 @@ impl CertificateDraft<'_> {
     }
 }
 
-/// Whether a certificate has signed itself.
+/// Whether a certificate is self-signed.
 pub(crate) fn is_self_signed(der: &[u8]) -> bool {
     x509::parse_certificate(der)
         .is_ok_and(|certificate| x509::is_signed_by(&certificate, &certificate))

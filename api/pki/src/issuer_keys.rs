@@ -44,7 +44,7 @@ pub(crate) struct PkiKeyResponse {
     private_key: Option<Secret>,
 }
 
-/// Shows one.
+/// Reads the metadata of a key.
 pub(crate) async fn read_key(
     cx: Cx<'_>,
     params: PkiKeyPath,
@@ -68,7 +68,7 @@ pub(crate) async fn read_key(
     }))
 }
 
-/// Lists them.
+/// Lists the keys with their names.
 pub(crate) async fn list_keys(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let registry = PkiRegistry::load(cx).await?;
     let keys = cx.page()?.select(registry.keys.keys().cloned());
@@ -94,7 +94,7 @@ pub(crate) struct RenamePkiKeyRequest {
     key_name: String,
 }
 
-/// Gives a key another name.
+/// Renames a key.
 pub(crate) async fn rename_key(
     cx: Cx<'_>,
     params: RenamePkiKeyRequest,
@@ -113,7 +113,7 @@ pub(crate) async fn rename_key(
     }))
 }
 
-/// Removes a key that no issuer needs, for ever.
+/// Permanently deletes a key, unless an issuer uses it.
 pub(crate) async fn delete_key(cx: Cx<'_>, params: PkiKeyPath) -> Result<Response, Failure> {
     let mut registry = PkiRegistry::load(cx).await?;
     let Ok(id) = registry.resolve_key(&params.key_ref).map(str::to_owned) else {
@@ -127,12 +127,14 @@ pub(crate) async fn delete_key(cx: Cx<'_>, params: PkiKeyPath) -> Result<Respons
             )));
         }
     }
+
     let was_default = registry.default_key == id;
     remove_key(cx, &mut registry, &id);
     registry.save(cx)?;
     Ok(if was_default {
         Response::default().with_warning(format!(
-            "Deleted key {id} (reference {}), which was the default. Requests that name no key fail until you set a default at config/keys.",
+            "Deleted key {id} (reference {}), which was the default. Requests that name no key \
+             fail until you set a default at config/keys.",
             params.key_ref
         ))
     } else {
@@ -157,7 +159,7 @@ pub(crate) struct GeneratePkiKeyRequest {
     managed_key_id: String,
 }
 
-/// Makes a key, and shows it if the path says so.
+/// Generates a key or, for `kms`, adds a managed key. Only `exported` returns the private key.
 pub(crate) async fn generate_key(
     cx: Cx<'_>,
     params: GeneratePkiKeyRequest,
@@ -165,6 +167,7 @@ pub(crate) async fn generate_key(
     let kind = PkiKeyType::parse(&params.key_type, params.key_bits)?;
     let mut registry = PkiRegistry::load(cx).await?;
     check_name(&registry.keys, &params.key_name, "", "key")?;
+
     let is_managed = cx.request.path.ends_with("/kms");
     let key = match ManagedKeyRef::from_fields_if_required(
         is_managed,
@@ -174,8 +177,10 @@ pub(crate) async fn generate_key(
         Some(reference) => PkiPrivateKey::from_managed_key(cx, reference).await?,
         None => PkiPrivateKey::generate(kind).await?,
     };
+
     let (key_id, _) = store_key_if_new(cx, &mut registry, &key, &params.key_name).await?;
     registry.save(cx)?;
+
     let is_exported = cx.request.path.ends_with("/exported");
     let private_key = if is_exported {
         Some(crate::issue::PkiOutputFormat::parse("", "")?.encode_private_key(&key)?)
@@ -201,7 +206,7 @@ pub(crate) struct ImportPkiKeyRequest {
     pem_bundle: Secret,
 }
 
-/// Takes over a key.
+/// Imports a private key, and links it to the issuers that have its public key.
 pub(crate) async fn import_key(
     cx: Cx<'_>,
     params: ImportPkiKeyRequest,
@@ -215,11 +220,13 @@ pub(crate) async fn import_key(
     let key = PkiPrivateKey::parse_der(der).await?.ok_or_else(|| {
         Failure::bad_request("the key in pem_bundle is malformed or of an unsupported type")
     })?;
+
     let mut registry = PkiRegistry::load(cx).await?;
     check_name(&registry.keys, &params.key_name, "", "key")?;
     let (key_id, _) = store_key_if_new(cx, &mut registry, &key, &params.key_name).await?;
     relink_issuers(cx, &mut registry, None).await?;
     registry.save(cx)?;
+
     Ok(Data(PkiKeyResponse {
         key_name: registry.keys.get(&key_id).cloned().unwrap_or_default(),
         key_id,

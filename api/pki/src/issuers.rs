@@ -1,4 +1,4 @@
-//! Issuers by name: importing, looking at them, changing, removing.
+//! The issuer endpoints: reading, updating, deleting, revoking and importing issuers.
 
 use std::collections::BTreeMap;
 
@@ -77,7 +77,7 @@ pub(crate) struct PkiIssuerSettings {
     usage: String,
 }
 
-/// Clients send `usage` as a list too; it is always returned as text with commas.
+/// Accepts `usage` as a list or a string. It is always returned as a comma-separated string.
 fn list_or_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     let to_text = |value: &Value| {
         value
@@ -139,7 +139,7 @@ async fn issuer_settings(
     })
 }
 
-/// Shows one. Of one that is not there Vault says 500, and clients look for that to know that it is gone.
+/// Reads an issuer. For an unknown issuer it responds with status 500, as Vault does: clients rely on that to detect a deleted issuer.
 pub(crate) async fn read_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<Response, Failure> {
     match load_issuer(cx, &params.issuer_ref).await {
         Ok((registry, id, issuer)) => {
@@ -169,7 +169,7 @@ pub(crate) struct PkiIssuerCertificateResponse {
     issuer_name: String,
 }
 
-/// Shows it.
+/// Reads an issuer's certificate and CA chain.
 pub(crate) async fn read_issuer_json(
     cx: Cx<'_>,
     params: PkiIssuerPath,
@@ -183,7 +183,7 @@ pub(crate) async fn read_issuer_json(
     }))
 }
 
-/// Its certificate in DER.
+/// Returns an issuer's certificate in DER.
 pub(crate) async fn read_issuer_der(
     cx: Cx<'_>,
     params: PkiIssuerPath,
@@ -195,7 +195,7 @@ pub(crate) async fn read_issuer_der(
     ))
 }
 
-/// In PEM.
+/// Returns an issuer's certificate in PEM format.
 pub(crate) async fn read_issuer_pem(
     cx: Cx<'_>,
     params: PkiIssuerPath,
@@ -205,7 +205,7 @@ pub(crate) async fn read_issuer_pem(
     Ok(RawResponse("application/pem-certificate-chain", pem))
 }
 
-/// Lists them.
+/// Lists the issuers with their names, key IDs and serial numbers.
 pub(crate) async fn list_issuers(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let registry = PkiRegistry::load(cx).await?;
     let keys = cx.page()?.select(registry.issuers.keys().cloned());
@@ -226,7 +226,7 @@ pub(crate) async fn list_issuers(cx: Cx<'_>, (): ()) -> Result<Response, Failure
     Response::from_data(&json!({ "keys": keys, "key_info": key_info }))
 }
 
-/// Puts new settings in the place of all.
+/// Replaces all settings of an issuer. Omitted fields are reset to their defaults.
 pub(crate) async fn replace_issuer_settings(
     cx: Cx<'_>,
     change: PartialUpdate<PkiIssuerSettings>,
@@ -244,7 +244,7 @@ pub(crate) async fn replace_issuer_settings(
     apply_issuer_settings(cx, &change.name, change.apply_to(Some(defaults))?).await
 }
 
-/// Changes some of its settings.
+/// Updates the given settings of an issuer.
 pub(crate) async fn patch_issuer_settings(
     cx: Cx<'_>,
     change: PartialUpdate<PkiIssuerSettings>,
@@ -262,6 +262,7 @@ async fn apply_issuer_settings(
     let (mut registry, id, mut issuer) = load_issuer(cx, issuer_ref).await?;
     check_name(&registry.issuers, &settings.issuer_name, &id, "issuer")?;
     registry.issuers.insert(id.clone(), settings.issuer_name);
+
     issuer.leaf_not_after = match settings.leaf_not_after_behavior.as_str() {
         "err" => LeafNotAfterBehavior::Err,
         "truncate" => LeafNotAfterBehavior::Truncate,
@@ -280,6 +281,7 @@ async fn apply_issuer_settings(
     issuer.usage = validate_usages(&issuer, &settings.usage)?;
     issuer.revocation_signature_algorithm =
         validate_signature_algorithm(&issuer, &settings.revocation_signature_algorithm)?;
+
     issuer.urls = PkiUrlsConfig {
         issuing_certificates: settings.issuing_certificates,
         crl_distribution_points: settings.crl_distribution_points,
@@ -288,6 +290,7 @@ async fn apply_issuer_settings(
         enable_templating: settings.enable_aia_url_templating,
     };
     issuer.urls.validate()?;
+
     issuer.manual_chain = Vec::new();
     for issuer_ref in settings.manual_chain.unwrap_or_default() {
         let is_itself = issuer_ref == "self";
@@ -307,14 +310,15 @@ async fn apply_issuer_settings(
             "the first issuer in the manual chain must be the issuer itself",
         ));
     }
+
     cx.store.put(&id, &issuer)?;
     registry.save(cx)?;
-    // It may be signed otherwise from now on, or by somebody else.
+    // The new settings may change the CRL's signature algorithm, or which issuer signs it.
     revocation::rebuild_crl(cx, &issuer.crl).await?;
     issuer_settings(cx, &registry, &id, &issuer).await.map(Data)
 }
 
-/// Version 0.1.0 gave the usage to every issuer. Taking it away would stop a CRL that is being published.
+/// Whether an issuer may have the usage `crl-signing`. Version 0.1.0 gave it to every issuer, and removing it would stop a published CRL.
 fn can_have_crl_signing(issuer: &PkiIssuer) -> Result<bool, Failure> {
     Ok(issuer.has_usage("crl-signing")
         || x509::may_sign_crls(&x509::parse_certificate(&issuer.certificate_der()?)?))
@@ -325,18 +329,20 @@ fn validate_usages(issuer: &PkiIssuer, text: &str) -> Result<Vec<String>, Failur
     let is_requested = |usage: &str| requested.iter().any(|candidate| candidate == usage);
     if issuer.revoked_at > 0 && is_requested("issuing-certificates") {
         return Err(Failure::bad_request(
-            "a revoked issuer cannot get the usage issuing-certificates again; leave that usage out, or change other settings with PATCH",
+            "a revoked issuer cannot get the usage issuing-certificates again; leave that usage \
+             out, or change other settings with PATCH",
         ));
     }
     if is_requested("crl-signing") && !can_have_crl_signing(issuer)? {
         return Err(Failure::bad_request(
-            "the usage crl-signing needs a certificate with the key usage CRLSign, which this issuer lacks",
+            "the usage crl-signing needs a certificate with the key usage CRLSign, which this \
+             issuer lacks",
         ));
     }
     Ok(requested)
 }
 
-/// A `revocation_signature_algorithm` in Vault's spelling.
+/// Checks that the issuer's key supports a `revocation_signature_algorithm`, and returns the name in Vault's spelling.
 fn validate_signature_algorithm(issuer: &PkiIssuer, name: &str) -> Result<String, Failure> {
     if name.is_empty() || name == issuer.revocation_signature_algorithm {
         return Ok(name.to_owned());
@@ -376,7 +382,7 @@ fn parse_usages(text: &str) -> Result<Vec<String>, Failure> {
     Ok(usages)
 }
 
-/// Removes an issuer; its key stays.
+/// Deletes an issuer and keeps its key.
 pub(crate) async fn delete_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<Response, Failure> {
     let Ok((mut registry, id, _)) = load_issuer(cx, &params.issuer_ref).await else {
         return Ok(Response::default());
@@ -391,7 +397,8 @@ pub(crate) async fn delete_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<R
     registry.save(cx)?;
     Ok(if was_default {
         Response::default().with_warning(format!(
-            "Deleted issuer {id} (reference {}), which was the default. Requests that name no issuer fail until you set a default at config/issuers.",
+            "Deleted issuer {id} (reference {}), which was the default. Requests that name no \
+             issuer fail until you set a default at config/issuers.",
             params.issuer_ref
         ))
     } else {
@@ -399,13 +406,14 @@ pub(crate) async fn delete_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<R
     })
 }
 
-/// Revokes an issuer: it signs no more certificates, and is in the lists of those that have signed it.
+/// Revokes an issuer: it can no longer issue certificates, and is added to its parent's CRL if the parent is in this mount.
 pub(crate) async fn revoke_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<Response, Failure> {
     let (registry, id, mut issuer) = load_issuer(cx, &params.issuer_ref).await?;
     let mut warnings = Vec::new();
     if issuer.revoked_at == 0 {
         issuer.revoked_at = cx.request.now_ms;
         issuer.usage.retain(|usage| usage != "issuing-certificates");
+
         let der = issuer.certificate_der()?;
         let certificate = x509::parse_certificate(&der)?;
         let mut is_on_crl = false;
@@ -429,14 +437,18 @@ pub(crate) async fn revoke_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<R
                 break;
             }
         }
+
         if !is_on_crl {
-            let warning = "No CRL of this mount will list the issuer, because its parent is not here. Unless it is self-signed, also revoke it at the CA that signed it.";
+            let warning = "No CRL of this mount will list the issuer, because its parent is not \
+                here. Unless it is self-signed, also revoke it at the CA that signed it.";
             warnings.push(warning.to_owned());
         }
         cx.store.put(&id, &issuer)?;
     }
+
     if registry.default_issuer == id {
-        let warning = "The revoked issuer is the mount's default. Set another at config/issuers to go on issuing certificates.";
+        let warning = "The revoked issuer is the mount's default. Set another at config/issuers to \
+            go on issuing certificates.";
         warnings.push(warning.to_owned());
     }
     let mut response = Response::from_data(&issuer_settings(cx, &registry, &id, &issuer).await?)?;
@@ -469,9 +481,9 @@ pub(crate) struct ImportPkiIssuersResponse {
     mapping: BTreeMap<String, String>,
 }
 
-/// Blocks of PEM. The errors are Vault's.
+/// Splits a PEM bundle into its blocks. The errors follow Vault's.
 pub(crate) fn parse_pem_bundle(text: &str) -> Result<Vec<PemBlock>, Failure> {
-    // Vault's bound.
+    // Vault has the same minimum length.
     if text.len() < 75 {
         return Err(Failure::bad_request(
             "the data is too short to be PEM; send the file's content, not its path",
@@ -486,7 +498,7 @@ pub(crate) fn parse_pem_bundle(text: &str) -> Result<Vec<PemBlock>, Failure> {
     Ok(blocks)
 }
 
-/// Takes over certificates of authorities, and their keys.
+/// Imports CA certificates and, where the path allows it, their private keys.
 pub(crate) async fn import_issuers(
     cx: Cx<'_>,
     params: ImportPkiIssuersRequest,
@@ -499,11 +511,13 @@ pub(crate) async fn import_issuers(
         }
         ("", text) | (text, _) => text,
     };
+
     let accepts_keys = !cx.request.path.ends_with("import/cert")
         && !cx.request.path.ends_with("intermediate/set-signed");
     let mut registry = PkiRegistry::load(cx).await?;
     let mut imported = ImportPkiIssuersResponse::default();
     let mut issuers = Vec::new();
+
     let bundle = zeroize::Zeroizing::new(text.to_owned());
     let blocks = cpu_work::run_on_pool_if(text.len() >= cpu_work::MIN_POOL_BYTES, move || {
         parse_pem_bundle(&bundle)
@@ -525,6 +539,7 @@ pub(crate) async fn import_issuers(
             issuers.push((id, is_new));
             continue;
         }
+
         if !accepts_keys {
             return Err(Failure::bad_request(
                 "this endpoint accepts no private keys; import them with issuers/import/bundle",
@@ -541,9 +556,11 @@ pub(crate) async fn import_issuers(
         };
         ids.get_or_insert_default().push(id);
     }
+
     relink_issuers(cx, &mut registry, None).await?;
-    // The default is one that can sign.
-    let (mut first_signing_id, mut warnings) = (None, Vec::new());
+    // Only an issuer that has its key can become the default.
+    let mut first_signing_id = None;
+    let mut warnings = Vec::new();
     for (id, is_new) in &issuers {
         let issuer = cx.store.get_or_not_found::<PkiIssuer>(id).await?;
         if *is_new && !issuer.key_id.is_empty() && first_signing_id.is_none() {
@@ -556,9 +573,10 @@ pub(crate) async fn import_issuers(
         }
         imported.mapping.insert(id.clone(), issuer.key_id);
     }
+
     let updates_default =
         registry.default_follows_latest_issuer || registry.default_issuer.is_empty();
-    if let Some(id) = first_signing_id.filter(|_| updates_default) {
+    if updates_default && let Some(id) = first_signing_id {
         registry.default_issuer.clone_from(id);
     }
     registry.save(cx)?;
@@ -583,6 +601,7 @@ async fn import_warnings(
             "The certificate of issuer {id} lacks the CRLSign key usage, so it cannot sign CRLs."
         ));
     }
+
     let der = issuer.certificate_der()?;
     for other_id in registry.issuers.keys() {
         cpu_work::yield_if_busy().await;
@@ -596,7 +615,9 @@ async fn import_warnings(
             &x509::parse_certificate(&other)?,
         ) {
             warnings.push(format!(
-                "Issuer {id} has the key and subject attributes of issuer {other_id}, but in another order or encoding: certificates of one may not verify against the other. To renew a CA, sign its CSR with use_csr_values=true."
+                "Issuer {id} has the key and subject attributes of issuer {other_id}, but in \
+                 another order or encoding: certificates of one may not verify against the other. \
+                 To renew a CA, sign its CSR with use_csr_values=true."
             ));
         }
     }

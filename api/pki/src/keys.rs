@@ -1,8 +1,8 @@
-//! Private keys: making them, reading those of others, signing; and checking signatures.
+//! Generates and parses private keys, signs with them, and verifies signatures.
 //!
-//! In: PKCS#8, PKCS#1 or SEC 1. Stored and held as PKCS#8. All of it is computed by aws-lc, but for the signatures of managed keys.
+//! Keys are accepted as PKCS#8, PKCS#1 or SEC 1, and are stored as PKCS#8. aws-lc does all the cryptography, except signing with managed keys.
 //!
-//! Invariant: RSA keys are generated, parsed and used in the pool for CPU-heavy work. No call to an HSM waits there.
+//! Invariant: RSA keys are generated, parsed and used in the CPU pool. No HSM call waits in that pool.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use aws_lc_rs::{
     rand::SystemRandom,
     rsa::{self, KeySize},
     signature::{
-        self as s, EcdsaKeyPair, EcdsaSigningAlgorithm, EcdsaVerificationAlgorithm, Ed25519KeyPair,
+        self, EcdsaKeyPair, EcdsaSigningAlgorithm, EcdsaVerificationAlgorithm, Ed25519KeyPair,
         KeyPair as _, RsaSignatureEncoding, UnparsedPublicKey, VerificationAlgorithm,
     },
 };
@@ -34,7 +34,7 @@ use crate::{
     cpu_work,
 };
 
-/// Bytes that are wiped.
+/// Private key material, zeroized on drop.
 pub(crate) type PkiKeyBytes = Zeroizing<Vec<u8>>;
 
 const RSA_KEY: StaticOid = &[1, 2, 840, 113_549, 1, 1, 1];
@@ -44,7 +44,7 @@ const SHA1_WITH_RSA: StaticOid = &[1, 2, 840, 113_549, 1, 1, 5];
 const SHA1_WITH_ECDSA: StaticOid = &[1, 2, 840, 10045, 4, 1];
 const ED25519: StaticOid = &[1, 3, 101, 112];
 
-/// A hash, with the identifiers of what signs by it.
+/// A hash algorithm for signatures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PkiHash {
     Sha256,
@@ -100,7 +100,7 @@ impl PkiHash {
     }
 }
 
-/// A curve, with the hash of its size.
+/// A NIST curve, with the hash algorithm that matches its size.
 #[derive(Debug)]
 pub(crate) struct PkiCurve {
     pub(crate) bits: u32,
@@ -115,22 +115,22 @@ static CURVES: [PkiCurve; 3] = [
         bits: 256,
         hash: PkiHash::Sha256,
         oid: &[1, 2, 840, 10045, 3, 1, 7],
-        signing: &s::ECDSA_P256_SHA256_ASN1_SIGNING,
-        verification: &s::ECDSA_P256_SHA256_ASN1,
+        signing: &signature::ECDSA_P256_SHA256_ASN1_SIGNING,
+        verification: &signature::ECDSA_P256_SHA256_ASN1,
     },
     PkiCurve {
         bits: 384,
         hash: PkiHash::Sha384,
         oid: &[1, 3, 132, 0, 34],
-        signing: &s::ECDSA_P384_SHA384_ASN1_SIGNING,
-        verification: &s::ECDSA_P384_SHA384_ASN1,
+        signing: &signature::ECDSA_P384_SHA384_ASN1_SIGNING,
+        verification: &signature::ECDSA_P384_SHA384_ASN1,
     },
     PkiCurve {
         bits: 521,
         hash: PkiHash::Sha512,
         oid: &[1, 3, 132, 0, 35],
-        signing: &s::ECDSA_P521_SHA512_ASN1_SIGNING,
-        verification: &s::ECDSA_P521_SHA512_ASN1,
+        signing: &signature::ECDSA_P521_SHA512_ASN1_SIGNING,
+        verification: &signature::ECDSA_P521_SHA512_ASN1,
     },
 ];
 
@@ -140,7 +140,7 @@ impl PkiCurve {
         fips::ENABLED && hash == self.hash
     }
 
-    /// ECDSA takes the first bits of a hash, as many as the curve has: so any hash can stand in the place of the curve's own.
+    /// Hashes `message`, and truncates or left-pads the digest to the length of the curve's own hash. ECDSA uses only as many leading bits of a digest as the curve has, so any hash can take the place of the curve's own.
     fn fitted_digest(
         &self,
         hash: &'static digest::Algorithm,
@@ -158,15 +158,15 @@ impl PkiCurve {
 /// Type and size of a key, under Vault's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PkiKeyType {
-    /// Bits.
+    /// The modulus size in bits.
     Rsa(u32),
-    /// Bits.
+    /// The curve size in bits.
     Ec(u32),
     Ed25519,
 }
 
 impl PkiKeyType {
-    /// Bits of 0 mean the usual. The error is Vault's.
+    /// Parses `key_type` and `key_bits`. 0 bits select the default size. The errors follow Vault's.
     pub(crate) fn parse(name: &str, bits: u32) -> Result<Self, Failure> {
         match (name, bits) {
             ("" | "rsa", 0) => Ok(Self::Rsa(2048)),
@@ -207,7 +207,7 @@ impl PkiKeyType {
         }
     }
 
-    /// Of a public key; `None`: of a type that is not supported here.
+    /// The type of a public key. `None` if it is not supported.
     pub(crate) fn from_spki(spki: &SubjectPublicKeyInfo<'_>) -> Option<Self> {
         let id = &spki.algorithm.algorithm;
         if oid_equals(id, RSA_KEY) {
@@ -227,7 +227,7 @@ impl PkiKeyType {
     }
 }
 
-/// Whether both are the same identifier.
+/// Whether a parsed OID equals `expected`.
 pub(crate) fn oid_equals(id: &x509_parser::der_parser::Oid<'_>, expected: StaticOid) -> bool {
     id.iter()
         .is_some_and(|arcs| arcs.eq(expected.iter().copied()))
@@ -244,7 +244,7 @@ fn crypto_failure<E>(_: E) -> Failure {
 
 enum PkiKeyPair {
     Rsa(rsa::KeyPair),
-    /// Bits and PKCS#8. Parsing checks the key, which is heavy, so it is part of the job that signs.
+    /// The size in bits and the PKCS#8 encoding. Parsing validates the key, which is expensive, so it is deferred to the pool job that signs.
     UnparsedRsa(u32, PkiKeyBytes),
     Ec(&'static PkiCurve, EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
@@ -254,10 +254,10 @@ enum PkiKeyPair {
 /// A private key.
 pub(crate) struct PkiPrivateKey(Arc<PkiKeyPair>);
 
-/// Bytes of DER that no EC or Ed25519 key reaches, and every RSA key of a supported size.
+/// A DER length that separates key types: every EC or Ed25519 key is shorter, and every supported RSA key is at least as long.
 const MIN_RSA_DER_LEN: usize = 600;
 
-/// How a signature is made, as the signed thing names it.
+/// A signature algorithm, as a certificate, CSR or CRL names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PkiSignatureScheme {
     Rsa(PkiHash),
@@ -267,7 +267,7 @@ pub(crate) enum PkiSignatureScheme {
 }
 
 impl PkiSignatureScheme {
-    /// Its `AlgorithmIdentifier`.
+    /// Writes the scheme's `AlgorithmIdentifier`.
     pub(crate) fn write_algorithm_identifier(self, der: DERWriter<'_>) {
         der.write_sequence(|der| match self {
             Self::Rsa(hash) => {
@@ -298,7 +298,7 @@ impl PkiSignatureScheme {
         });
     }
 
-    /// Names that Go has for them, and Vault with it.
+    /// The scheme's name in Go, and therefore in Vault.
     pub(crate) fn name(self) -> String {
         match self {
             Self::Rsa(hash) => format!("SHA{}WithRSA", hash.bits()),
@@ -308,7 +308,7 @@ impl PkiSignatureScheme {
         }
     }
 
-    /// The scheme of this name, in whatever case.
+    /// Finds a scheme by its name, ignoring case.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         let schemes = PkiHash::ALL.into_iter();
         let mut schemes = schemes
@@ -328,7 +328,7 @@ impl PkiPrivateKey {
         Self(Arc::new(pair))
     }
 
-    /// A new one.
+    /// Generates a key.
     pub(crate) async fn generate(kind: PkiKeyType) -> Result<Self, Failure> {
         let pair = match kind {
             PkiKeyType::Rsa(bits) => {
@@ -338,7 +338,7 @@ impl PkiPrivateKey {
                     4096 => KeySize::Rsa4096,
                     _ => KeySize::Rsa8192,
                 };
-                // Some tenths of a second, or many seconds.
+                // This takes from a fraction of a second to many seconds, depending on the size.
                 let generated = run_long(move || rsa::KeyPair::generate(size)).await?;
                 PkiKeyPair::Rsa(generated.map_err(crypto_failure)?)
             }
@@ -357,7 +357,7 @@ impl PkiPrivateKey {
         Ok(Self::new(pair))
     }
 
-    /// One that stays in an HSM, if the mount may use it.
+    /// Looks up a managed key, which stays in an HSM. Fails if the mount may not use it.
     pub(crate) async fn from_managed_key(
         cx: Cx<'_>,
         reference: ManagedKeyRef<'_>,
@@ -366,7 +366,7 @@ impl PkiPrivateKey {
         Ok(Self::new(PkiKeyPair::Managed(key)))
     }
 
-    /// Its id, if it is a managed key.
+    /// The ID of the managed key, if this is one.
     pub(crate) fn managed_id(&self) -> Option<&str> {
         match &*self.0 {
             PkiKeyPair::Managed(key) => Some(&key.id),
@@ -377,7 +377,7 @@ impl PkiPrivateKey {
         }
     }
 
-    /// From DER of any of the usual forms; `None`: it is no key that can be used.
+    /// Parses a key in PKCS#8, PKCS#1 or SEC 1. Returns `None` if it is malformed or unsupported.
     pub(crate) async fn parse_der(der: &[u8]) -> Result<Option<Self>, Failure> {
         let der = Zeroizing::new(der.to_vec());
         cpu_work::run_on_pool_if(der.len() >= MIN_RSA_DER_LEN, move || {
@@ -386,7 +386,7 @@ impl PkiPrivateKey {
         .await
     }
 
-    /// As [`PkiPrivateKey::parse_der`], on the calling thread.
+    /// Like [`PkiPrivateKey::parse_der`], on the calling thread.
     pub(crate) fn parse_der_blocking(der: &[u8]) -> Option<Self> {
         for curve in &CURVES {
             let pair = EcdsaKeyPair::from_pkcs8(curve.signing, der)
@@ -403,7 +403,7 @@ impl PkiPrivateKey {
         Some(Self::new(PkiKeyPair::Rsa(pair)))
     }
 
-    /// What [`PkiPrivateKey::to_pkcs8`] gave, when its type is known.
+    /// Restores a key of known type from the output of [`PkiPrivateKey::to_pkcs8`]. An RSA key is left unparsed.
     pub(crate) fn from_stored(kind: &str, bits: u32, der: &[u8]) -> Result<Self, Failure> {
         let curve = CURVES
             .iter()
@@ -422,7 +422,7 @@ impl PkiPrivateKey {
         }
     }
 
-    /// The same key, for a caller that needs its public key too.
+    /// Parses an unparsed RSA key in the CPU pool, for a caller that also needs the public key.
     pub(crate) async fn into_parsed(self) -> Result<Self, Failure> {
         let PkiKeyPair::UnparsedRsa(_, der) = &*self.0 else {
             return Ok(self);
@@ -446,7 +446,7 @@ impl PkiPrivateKey {
         }
     }
 
-    /// How it is stored.
+    /// Encodes the key as PKCS#8, which is its stored form. Fails for a managed key.
     pub(crate) fn to_pkcs8(&self) -> Result<PkiKeyBytes, Failure> {
         Ok(Zeroizing::new(match &*self.0 {
             PkiKeyPair::Rsa(pair) => {
@@ -466,11 +466,11 @@ impl PkiPrivateKey {
         }))
     }
 
-    /// The form of its own type, and what PEM calls that.
+    /// Returns the PEM label and the key in its type's own format: PKCS#1 for RSA, SEC 1 for EC, and PKCS#8 for Ed25519.
     pub(crate) fn to_traditional_der(&self) -> Result<(&'static str, PkiKeyBytes), Failure> {
         match &*self.0 {
             PkiKeyPair::Rsa(_) | PkiKeyPair::UnparsedRsa(..) => {
-                // PKCS#8 has PKCS#1 inside, behind 26 bytes: for keys of this size all lengths take three.
+                // The PKCS#1 key follows a PKCS#8 header of 26 bytes: for the supported key sizes, each enclosing length takes three bytes.
                 let der = self.to_pkcs8()?;
                 let pkcs1_der = der.get(26..).ok_or(()).map_err(crypto_failure)?;
                 Ok(("RSA PRIVATE KEY", Zeroizing::new(pkcs1_der.to_vec())))
@@ -486,7 +486,7 @@ impl PkiPrivateKey {
         }
     }
 
-    /// Its `SubjectPublicKeyInfo`.
+    /// The DER-encoded `SubjectPublicKeyInfo`.
     pub(crate) fn public_key_der(&self) -> Result<Vec<u8>, Failure> {
         let der: PublicKeyX509Der<'_> = match &*self.0 {
             PkiKeyPair::Rsa(pair) => pair.public_key().as_der(),
@@ -499,7 +499,7 @@ impl PkiPrivateKey {
         Ok(der.as_ref().to_vec())
     }
 
-    /// How it signs, if so many bits of hash are wanted; 0: as is usual for it.
+    /// The signature scheme for this key. `bits` (the hash size, 0 for the default) and `pss` apply only to RSA keys.
     pub(crate) fn signature_scheme(&self, bits: u32, pss: bool) -> PkiSignatureScheme {
         match self.key_type() {
             PkiKeyType::Rsa(_) => {
@@ -510,7 +510,7 @@ impl PkiPrivateKey {
                     PkiSignatureScheme::Rsa(hash)
                 }
             }
-            // The curve decides, as in Vault.
+            // The curve determines the hash, as in Vault.
             PkiKeyType::Ec(bits) => {
                 PkiSignatureScheme::Ecdsa(PkiHash::from_bits(bits).unwrap_or(PkiHash::Sha512))
             }
@@ -518,7 +518,7 @@ impl PkiPrivateKey {
         }
     }
 
-    /// Whether it can sign so.
+    /// Whether this key can sign with `scheme`.
     pub(crate) fn supports(&self, scheme: PkiSignatureScheme) -> bool {
         self.key_type().supports(scheme)
     }
@@ -539,12 +539,12 @@ impl PkiPrivateKey {
             ) => {
                 let encoding: &'static RsaSignatureEncoding =
                     match (hash, matches!(scheme, PkiSignatureScheme::Pss(_))) {
-                        (PkiHash::Sha256, false) => &s::RSA_PKCS1_SHA256,
-                        (PkiHash::Sha384, false) => &s::RSA_PKCS1_SHA384,
-                        (PkiHash::Sha512, false) => &s::RSA_PKCS1_SHA512,
-                        (PkiHash::Sha256, true) => &s::RSA_PSS_SHA256,
-                        (PkiHash::Sha384, true) => &s::RSA_PSS_SHA384,
-                        (PkiHash::Sha512, true) => &s::RSA_PSS_SHA512,
+                        (PkiHash::Sha256, false) => &signature::RSA_PKCS1_SHA256,
+                        (PkiHash::Sha384, false) => &signature::RSA_PKCS1_SHA384,
+                        (PkiHash::Sha512, false) => &signature::RSA_PKCS1_SHA512,
+                        (PkiHash::Sha256, true) => &signature::RSA_PSS_SHA256,
+                        (PkiHash::Sha384, true) => &signature::RSA_PSS_SHA384,
+                        (PkiHash::Sha512, true) => &signature::RSA_PSS_SHA512,
                     };
                 let mut signature = vec![0; pair.public_modulus_len()];
                 pair.sign(encoding, &SystemRandom::new(), message, &mut signature)
@@ -574,7 +574,7 @@ impl PkiPrivateKey {
         }
     }
 
-    /// What it has signed, as a whole: the thing, how it was signed, the signature.
+    /// Signs the DER-encoded `tbs`, and returns the `SEQUENCE` of `tbs`, the signature algorithm and the signature.
     pub(crate) async fn sign_tbs(
         &self,
         scheme: PkiSignatureScheme,
@@ -584,7 +584,7 @@ impl PkiPrivateKey {
             .await
     }
 
-    /// As [`Self::sign_tbs`]. The pool has a queue for each closure type, and so for each `QUEUE`.
+    /// Like [`Self::sign_tbs`], in the given queue of the CPU pool. The pool has a queue for each closure type, and so for each `QUEUE`.
     pub(crate) async fn sign_tbs_in_queue<const QUEUE: u8>(
         &self,
         scheme: PkiSignatureScheme,
@@ -609,6 +609,7 @@ impl PkiPrivateKey {
             })
             .await;
         }
+
         let is_heavy = is_large || matches!(self.key_type(), PkiKeyType::Rsa(_));
         let key = Self(Arc::clone(&self.0));
         let signing = move || {
@@ -628,7 +629,7 @@ fn encode_signed(tbs: &[u8], scheme: PkiSignatureScheme, signature: &[u8]) -> Ve
     })
 }
 
-/// Names a public key: SHA-1 of its bits, as nearly everybody does (RFC 5280 §4.2.1.2).
+/// The key identifier of a public key: the SHA-1 hash of its bits, which is the common method (RFC 5280 §4.2.1.2).
 pub(crate) fn key_identifier(spki: &SubjectPublicKeyInfo<'_>) -> Vec<u8> {
     let key_bytes = &spki.subject_public_key.data;
     digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, key_bytes)
@@ -636,7 +637,7 @@ pub(crate) fn key_identifier(spki: &SubjectPublicKeyInfo<'_>) -> Vec<u8> {
         .to_vec()
 }
 
-/// Whether `signature` of `message` was made by the owner of `public`, in the way that `algorithm` says.
+/// Whether `signature` is a valid signature of `message` for the key `spki` and for `algorithm`.
 pub(crate) fn verify_signature(
     spki: &SubjectPublicKeyInfo<'_>,
     algorithm: &AlgorithmIdentifier<'_>,
@@ -650,9 +651,11 @@ pub(crate) fn verify_signature(
             .verify(message, signature)
             .is_ok()
     };
+
     if oid_equals(id, ED25519) {
-        return oid_equals(&spki.algorithm.algorithm, ED25519) && verify_with(&s::ED25519);
+        return oid_equals(&spki.algorithm.algorithm, ED25519) && verify_with(&signature::ED25519);
     }
+
     if let Some(curve) = named_curve(&spki.algorithm) {
         let hash = PkiHash::ALL
             .into_iter()
@@ -667,15 +670,16 @@ pub(crate) fn verify_signature(
                 .is_ok()
         });
     }
+
     if !oid_equals(&spki.algorithm.algorithm, RSA_KEY) {
         return false;
     }
     if oid_equals(id, RSA_PSS) {
-        // The salt's length is taken as it comes, and the hash is what fits.
+        // The PSS parameters are not parsed: each supported hash is tried.
         return [
-            &s::RSA_PSS_2048_8192_SHA256 as &'static dyn VerificationAlgorithm,
-            &s::RSA_PSS_2048_8192_SHA384,
-            &s::RSA_PSS_2048_8192_SHA512,
+            &signature::RSA_PSS_2048_8192_SHA256 as &'static dyn VerificationAlgorithm,
+            &signature::RSA_PSS_2048_8192_SHA384,
+            &signature::RSA_PSS_2048_8192_SHA512,
         ]
         .into_iter()
         .any(verify_with);
@@ -684,14 +688,14 @@ pub(crate) fn verify_signature(
         .into_iter()
         .find(|hash| oid_equals(id, hash.rsa_signature_oid()))
     {
-        Some(PkiHash::Sha256) => verify_with(&s::RSA_PKCS1_2048_8192_SHA256),
-        Some(PkiHash::Sha384) => verify_with(&s::RSA_PKCS1_2048_8192_SHA384),
-        Some(PkiHash::Sha512) => verify_with(&s::RSA_PKCS1_2048_8192_SHA512),
+        Some(PkiHash::Sha256) => verify_with(&signature::RSA_PKCS1_2048_8192_SHA256),
+        Some(PkiHash::Sha384) => verify_with(&signature::RSA_PKCS1_2048_8192_SHA384),
+        Some(PkiHash::Sha512) => verify_with(&signature::RSA_PKCS1_2048_8192_SHA512),
         None => false,
     }
 }
 
-/// As [`verifies`], for the signature of a CSR. That only proves possession of the key, so SHA-1 is accepted too.
+/// Like [`verify_signature`], for a CSR. Its signature only proves possession of the key, so SHA-1 is accepted too.
 pub(crate) fn verify_csr_signature(
     spki: &SubjectPublicKeyInfo<'_>,
     algorithm: &AlgorithmIdentifier<'_>,
@@ -702,7 +706,10 @@ pub(crate) fn verify_csr_signature(
     if oid_equals(&algorithm.algorithm, SHA1_WITH_RSA)
         && oid_equals(&spki.algorithm.algorithm, RSA_KEY)
     {
-        let key = UnparsedPublicKey::new(&s::RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY, key);
+        let key = UnparsedPublicKey::new(
+            &signature::RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY,
+            key,
+        );
         return key.verify(message, signature).is_ok();
     }
     if oid_equals(&algorithm.algorithm, SHA1_WITH_ECDSA)

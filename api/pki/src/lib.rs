@@ -1,21 +1,21 @@
-//! `pki`: certificate authorities, and certificates for the callers that a role allows.
+//! The `pki` secrets engine: manages CAs, and issues and revokes certificates according to roles.
 //!
-//! A crate of its own, so that work on another engine does not wait for it to compile.
+//! It is a separate crate, so that a change to another engine does not recompile it.
 //!
 //! | file | |
 //! |---|---|
 //! | `table.rs` | the endpoints |
-//! | `asn1.rs`, `x509.rs` | what is signed, in DER; reading what others have signed |
+//! | `asn1.rs`, `x509.rs` | DER encoding; parsing and building certificates, CSRs and CRLs |
 //! | `keys.rs` | private keys, signatures |
-//! | `name_syntax.rs` | the syntax of host names and URIs |
+//! | `name_syntax.rs`, `time.rs` | the syntax of host names and URIs; time formats |
 //! | `settings.rs`, `config.rs` | the stored settings of a mount; their endpoints |
-//! | `cert_store.rs`, `revoked.rs` | stored certificates and revocations |
-//! | `authorities.rs` | issuers and keys as they are stored, and the one that a request means |
-//! | `role.rs`, `names.rs`, `template.rs` | what may be asked for; from there to what a certificate says |
+//! | `cert_store.rs`, `revocation_store.rs` | stored certificates and revocations |
+//! | `authorities.rs` | stored issuers and keys, and the resolution of references to them |
+//! | `role.rs`, `name_rules.rs`, `template.rs` | roles; the names that a role allows; the contents of a new certificate |
 //! | `issue.rs` | `issue`, `sign`, `sign-verbatim` |
 //! | `ca.rs`, `issuers.rs`, `issuer_keys.rs` | creating CAs; managing issuers and their keys |
-//! | `constraints.rs`, `renewal.rs` | name constraints; the exact subject of a renewed CA |
-//! | `certs.rs`, `revocation.rs`, `ocsp.rs` | what has been issued, and what of it is revoked |
+//! | `constraints.rs`, `ca_subject.rs` | name constraints; the exact subject of a renewed CA |
+//! | `certs.rs`, `revocation.rs`, `ocsp.rs` | reading certificates; revoking them; the OCSP responder |
 //! | `crl.rs`, `crl_cache.rs`, `crl_signing.rs` | building and caching CRLs; signing those that a client supplies |
 //! | `crl_log.rs`, `crl_entries.rs` | the stored state and recent changes of a CRL; its entries in memory |
 //! | `crl_lock.rs` | the queue of revocations and tidy steps |
@@ -23,12 +23,12 @@
 //! | `tidy_settings.rs`, `tidy_bounds.rs` | what tidy removes; its limits and cutoff times |
 //! | `expiry.rs`, `expiry_index.rs`, `time_index.rs` | removing expired certificates; their indexes by expiry; indexes by time |
 //! | `import.rs` | the records of another server, for `strongroom operator import` |
-//! | `heavy.rs` | which work runs in the pool for CPU-heavy work |
-//! | `acme/` | certificates for programs that prove that they control a name |
+//! | `cpu_work.rs` | which work runs in the CPU pool |
+//! | `acme/` | the ACME server (RFC 8555) |
 //!
 //! Invariants
-//! - Private keys lie behind the HSM's layer, whatever the mount was made with.
-//! - Issuing is one command at most, on any node. Nothing gets slower with the number of certificates but listing them.
+//! - Private keys are seal-wrapped, whatever the mount's `seal_wrap` setting.
+//! - Issuing a certificate takes at most one command, on any node. Only listing gets slower as the number of certificates grows.
 #![cfg_attr(
     test,
     allow(

@@ -1,4 +1,4 @@
-//! Whether a role allows the names that are asked for. The rules are Vault's, and so are the errors.
+//! Checks requested names against a role. The rules and the errors follow Vault's.
 
 use ipnet::IpNet;
 use strongroom_kit::{Failure, glob};
@@ -9,32 +9,35 @@ use crate::{
     role::PkiRole,
 };
 
-/// A role, and whose request it decides about.
+/// The name rules of a role, for one caller.
 pub(crate) struct RoleNameRules<'a> {
     pub(crate) role: &'a PkiRole,
-    /// Of the caller's token.
+    /// The display name of the caller's token.
     pub(crate) display_name: &'a str,
 }
 
-/// What a name is, taken apart.
+/// A requested DNS name or email address, split into its parts.
 struct RequestedName<'n> {
     full_name: &'n str,
-    /// Behind `@`, and without the label that has a wildcard.
+    /// The part after any `@`, without the wildcard label.
     host: &'n str,
     is_email: bool,
-    /// The label with the wildcard.
+    /// The first label, if it contains a wildcard.
     wildcard_label: Option<&'n str>,
 }
 
 impl<'n> RequestedName<'n> {
-    /// `None`: no role can allow it.
+    /// Returns `None` for a malformed name, which no role can allow.
     fn parse(full_name: &'n str) -> Option<Self> {
         let mut parts = full_name.split('@');
-        let (first, second) = (parts.next()?, parts.next());
+        let first = parts.next()?;
+        let second = parts.next();
         if parts.next().is_some() {
             return None;
         }
-        let (host, is_email) = (second.unwrap_or(first), second.is_some());
+
+        let host = second.unwrap_or(first);
+        let is_email = second.is_some();
         if !host.contains('*') {
             return Some(Self {
                 full_name,
@@ -43,7 +46,8 @@ impl<'n> RequestedName<'n> {
                 wildcard_label: None,
             });
         }
-        // A wildcard stands once, in the first label (RFC 6125 §6.4.3), and in no address of mail.
+
+        // A name may have one wildcard, in its first label (RFC 6125 §6.4.3). An email address may have none.
         let (label, rest) = host.split_once('.').unwrap_or((host, ""));
         if is_email || rest.contains('*') || label.matches('*').count() != 1 {
             return None;
@@ -75,6 +79,7 @@ impl RoleNameRules<'_> {
         if name.wildcard_label.is_some() && !role.allow_wildcard_certificates {
             return false;
         }
+
         if role.enforce_hostnames {
             let is_host =
                 name.host.is_empty() && name.wildcard_label.is_some() || is_hostname(name.host);
@@ -85,6 +90,7 @@ impl RoleNameRules<'_> {
                 return false;
             }
         }
+
         role.allow_any_name
             || self.allows_as_localhost(&name)
             || self.allows_as_display_name(&name)
@@ -106,8 +112,11 @@ impl RoleNameRules<'_> {
         if !self.role.allow_token_displayname || self.display_name.is_empty() {
             return false;
         }
-        let domain = self.display_name.split_once('@');
-        let domain = domain.filter(|_| name.is_email).map(|(_, domain)| domain);
+        let domain = if name.is_email {
+            self.display_name.split_once('@').map(|(_, domain)| domain)
+        } else {
+            None
+        };
         name.full_name == self.display_name
             || (self.role.allow_subdomains
                 && (name.is_subdomain_of(self.display_name)
@@ -131,7 +140,7 @@ impl RoleNameRules<'_> {
                 ))
     }
 
-    /// The common name.
+    /// Checks the common name against the role's `cn_validations` and name rules.
     pub(crate) fn check_common_name(&self, name: &str) -> Result<(), Failure> {
         let validations = &self.role.cn_validations;
         if validations.iter().eq(["disabled"]) {
@@ -152,7 +161,7 @@ impl RoleNameRules<'_> {
         )))
     }
 
-    /// All names besides the subject. `source`: `CSR`, or `the API`.
+    /// Checks all SANs. `source` is `CSR` or `the API`, for error messages.
     pub(crate) fn check_alt_names(
         &self,
         names: &SubjectAltNames,
@@ -180,6 +189,7 @@ impl RoleNameRules<'_> {
         let allowed = parse_other_sans(&self.role.allowed_other_sans).map_err(|reason| {
             Failure::BadRequest(format!("error parsing role's allowed SANs: {reason}"))
         })?;
+
         for (id, value) in &names.other_names {
             let mut same_oid = allowed
                 .iter()
@@ -240,11 +250,12 @@ impl RoleNameRules<'_> {
             return Ok(());
         }
         Err(Failure::BadRequest(format!(
-            "URI Subject Alternative Names were provided via {source} which are not valid for this role"
+            "URI Subject Alternative Names were provided via {source} which are not valid for this \
+             role"
         )))
     }
 
-    /// A serial number in the subject.
+    /// Checks the subject's `serialNumber` attribute.
     pub(crate) fn check_serial_number(&self, number: &str) -> Result<(), Failure> {
         let allowed = &self.role.allowed_serial_numbers;
         if glob::any_matches(allowed, number) {
@@ -255,7 +266,7 @@ impl RoleNameRules<'_> {
         )))
     }
 
-    /// A user id in the subject.
+    /// Checks a user ID (UID) attribute of the subject.
     pub(crate) fn check_user_id(&self, id: &str) -> Result<(), Failure> {
         let is_allowed = |pattern: &String| {
             !pattern.is_empty() && (pattern.eq_ignore_ascii_case(id) || glob::matches(pattern, id))
@@ -269,7 +280,7 @@ impl RoleNameRules<'_> {
     }
 }
 
-/// `OID;UTF8:value`, each.
+/// Parses other SANs, each of the form `OID;UTF8:value`.
 pub(crate) fn parse_other_sans(
     texts: &[String],
 ) -> Result<Vec<(yasna::models::ObjectIdentifier, String)>, Failure> {

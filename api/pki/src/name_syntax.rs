@@ -1,13 +1,13 @@
 //! The syntax of host names and URIs.
 
-/// Whether it can be the name of a host, perhaps with `*.` in front.
+/// Whether `name` is a valid host name, optionally prefixed with `*.`.
 pub(crate) fn is_hostname(name: &str) -> bool {
     let name = name.strip_prefix("*.").unwrap_or(name);
     let name = name.strip_suffix('.').unwrap_or(name);
     name.len() <= 253 && name.split('.').all(is_label)
 }
 
-/// Whether it can be a DNS SAN: a host name, whose first label may contain a wildcard.
+/// Whether `name` is valid as a DNS SAN: a host name whose first label may contain a wildcard.
 pub(crate) fn is_dns_name(name: &str) -> bool {
     let parts = name.split_once('.');
     is_hostname(name)
@@ -28,6 +28,7 @@ pub(crate) fn uri_host(uri: &str) -> Option<&str> {
     {
         return None;
     }
+
     let rest = match without_query
         .split_once(':')
         .filter(|(scheme, _)| !scheme.contains('/'))
@@ -38,6 +39,7 @@ pub(crate) fn uri_host(uri: &str) -> Option<&str> {
     let Some(rest) = rest.strip_prefix("//") else {
         return Some("");
     };
+
     let address = rest.split('/').next()?.rsplit('@').next()?;
     let (host, port) = match address.strip_prefix('[') {
         Some(literal) => literal.split_once(']')?,
@@ -51,7 +53,7 @@ pub(crate) fn uri_host(uri: &str) -> Option<&str> {
     (is_port && !host.contains([' ', '\\', '^', '`', '{', '|', '}'])).then_some(host)
 }
 
-/// Whether it can be the scheme of a URI.
+/// Whether `text` is a valid URI scheme.
 pub(crate) fn is_scheme(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphabetic())
         && text
@@ -61,18 +63,19 @@ pub(crate) fn is_scheme(text: &str) -> bool {
 
 fn is_label(label: &str) -> bool {
     let is_word_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-    let (first, last) = (label.bytes().next(), label.bytes().last());
+    let first = label.bytes().next();
+    let last = label.bytes().last();
     label.len() <= 63
         && first.is_some_and(is_word_byte)
         && last.is_some_and(is_word_byte)
         && label.bytes().all(|byte| is_word_byte(byte) || byte == b'-')
 }
 
-/// `*`, or a label that it is a part of.
+/// Whether `label` is `*`, or a valid label that contains one `*`.
 pub(crate) fn is_wildcard_label(label: &str) -> bool {
     match label.split_once('*') {
         Some(("", "")) => true,
-        // With a letter in its place it is a label.
+        // The label must be valid with a letter in place of the wildcard.
         Some((start, end)) => !end.contains('*') && is_label(&[start, "x", end].concat()),
         None => false,
     }

@@ -1,8 +1,8 @@
 //! The OCSP responder (RFC 6960).
 //!
-//! In: a request in DER, in the body or in base64 in the path. Out: an answer signed by the issuer itself.
+//! A request is DER in the body, or base64-encoded DER in the path. The issuer signs the response with its own key.
 //!
-//! Invariant: a client need not have a token, so a request is bounded, and only issuers with the usage `ocsp-signing` answer.
+//! Invariant: clients are unauthenticated, so the work for a request is bounded, and only issuers with the usage `ocsp-signing` respond.
 
 use aws_lc_rs::digest::{
     Algorithm, SHA1_FOR_LEGACY_USE_ONLY, SHA224, SHA256, SHA384, SHA512, digest,
@@ -22,12 +22,12 @@ use crate::{
 
 const BASIC_RESPONSE_OID: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 48, 1, 1];
 const NONCE_OID: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 48, 1, 2];
-/// Certificates that one request can ask about.
+/// Maximum number of certificates whose status one response reports. Further ones in the request are ignored.
 const MAX_CERT_IDS: usize = 32;
-/// Bytes of a nonce (RFC 9654).
+/// Maximum size of the nonce extension's value (RFC 9654). A longer nonce is ignored.
 const MAX_NONCE_BYTES: usize = 130;
 
-/// Why there is no answer, and its HTTP status.
+/// An unsuccessful `OCSPResponseStatus`. Each has its own HTTP status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OcspErrorStatus {
     Malformed,
@@ -52,10 +52,10 @@ fn ocsp_http_response(der: Vec<u8>) -> Result<Response, Failure> {
     RawResponse("application/ocsp-response", der).answer()
 }
 
-/// A certificate that is asked about.
+/// A `CertID`: identifies a certificate whose status is requested.
 #[derive(Debug)]
 struct OcspCertId {
-    /// All of it, to be repeated.
+    /// The complete encoding, which the response echoes.
     der: Vec<u8>,
     hash_algorithm: ObjectIdentifier,
     issuer_name_hash: Vec<u8>,
@@ -63,8 +63,11 @@ struct OcspCertId {
     serial_number: Vec<u8>,
 }
 
-/// A request: what it is about, and its nonce.
-type ParsedOcspRequest = (Vec<OcspCertId>, Option<Vec<u8>>);
+/// The parts of an OCSP request that the responder uses.
+struct ParsedOcspRequest {
+    cert_ids: Vec<OcspCertId>,
+    nonce: Option<Vec<u8>>,
+}
 
 fn parse_request(der: &[u8]) -> ASN1Result<ParsedOcspRequest> {
     if !strongroom_kit::ber::lengths_fit(der) {
@@ -73,7 +76,7 @@ fn parse_request(der: &[u8]) -> ASN1Result<ParsedOcspRequest> {
     yasna::parse_der(der, |der| {
         der.read_sequence(|der| {
             let request = der.next().read_sequence(read_tbs_request)?;
-            // A signature: who asks does not matter.
+            // Skip the optional signature: the identity of the client does not matter.
             der.read_optional(|der| der.read_tagged(Tag::context(0), |der| der.read_der()))?;
             Ok(request)
         })
@@ -81,9 +84,11 @@ fn parse_request(der: &[u8]) -> ASN1Result<ParsedOcspRequest> {
 }
 
 fn read_tbs_request(der: &mut BERReaderSeq<'_, '_>) -> ASN1Result<ParsedOcspRequest> {
+    // Skip `version` and `requestorName`.
     for tag in [0, 1] {
         der.read_optional(|der| der.read_tagged(Tag::context(tag), |der| der.read_der()))?;
     }
+
     let mut cert_ids = Vec::new();
     der.next().read_sequence_of(|der| {
         let cert_id_der = der.read_sequence(|der| {
@@ -96,6 +101,7 @@ fn read_tbs_request(der: &mut BERReaderSeq<'_, '_>) -> ASN1Result<ParsedOcspRequ
         }
         Ok(())
     })?;
+
     let mut nonce = None;
     der.read_optional(|der| {
         der.read_tagged(Tag::context(2), |der| {
@@ -112,7 +118,7 @@ fn read_tbs_request(der: &mut BERReaderSeq<'_, '_>) -> ASN1Result<ParsedOcspRequ
             })
         })
     })?;
-    Ok((cert_ids, nonce))
+    Ok(ParsedOcspRequest { cert_ids, nonce })
 }
 
 fn parse_cert_id(cert_id_der: Vec<u8>) -> ASN1Result<OcspCertId> {
@@ -140,7 +146,7 @@ fn parse_cert_id(cert_id_der: Vec<u8>) -> ASN1Result<OcspCertId> {
 }
 
 impl OcspCertId {
-    /// Whether this is the issuer that is meant.
+    /// Whether the name and key hashes match the issuer certificate `der`.
     fn matches_issuer(&self, der: &[u8]) -> Result<bool, Failure> {
         let algorithm: &'static Algorithm = match self.hash_algorithm.components().as_slice() {
             [1, 3, 14, 3, 2, 26] => &SHA1_FOR_LEGACY_USE_ONLY,
@@ -176,7 +182,7 @@ pub(crate) struct OcspRequestPath {
     request: String,
 }
 
-/// Asked with GET.
+/// Responds to an OCSP request in the path of a GET request.
 pub(crate) async fn handle_get(
     cx: Cx<'_>,
     OcspRequestPath { request }: OcspRequestPath,
@@ -187,7 +193,7 @@ pub(crate) async fn handle_get(
     }
 }
 
-/// Asked with POST.
+/// Responds to an OCSP request in the body of a POST request.
 pub(crate) async fn handle_post(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     respond(cx, cx.request.body).await
 }
@@ -197,7 +203,7 @@ async fn respond(cx: Cx<'_>, der: &[u8]) -> Result<Response, Failure> {
     if config.ocsp_disable {
         return OcspErrorStatus::Unauthorized.to_response();
     }
-    let Ok((cert_ids, nonce)) = parse_request(der) else {
+    let Ok(ParsedOcspRequest { cert_ids, nonce }) = parse_request(der) else {
         return OcspErrorStatus::Malformed.to_response();
     };
     let Some(first) = cert_ids.first() else {
@@ -206,6 +212,7 @@ async fn respond(cx: Cx<'_>, der: &[u8]) -> Result<Response, Failure> {
     let Some(signer) = find_responder(cx, first).await? else {
         return OcspErrorStatus::Unauthorized.to_response();
     };
+
     let mut statuses = Vec::with_capacity(cert_ids.len());
     for cert_id in &cert_ids {
         let status = if cert_id.matches_issuer(&signer.certificate_der)? {
@@ -215,7 +222,7 @@ async fn respond(cx: Cx<'_>, der: &[u8]) -> Result<Response, Failure> {
                 .await?;
             match revocation.filter(|revocation| revocation.crl == signer.issuer.crl) {
                 Some(revocation) => OcspCertStatus::Revoked(time::ms_to_secs(revocation.at)),
-                // Also what is not stored, or was never issued, which cannot be told apart.
+                // A certificate that was never issued is also reported as good: it cannot be distinguished from one that is not stored.
                 None => OcspCertStatus::Good,
             }
         } else {
@@ -223,13 +230,14 @@ async fn respond(cx: Cx<'_>, der: &[u8]) -> Result<Response, Failure> {
         };
         statuses.push((cert_id, status));
     }
+
     let now = time::ms_to_secs(cx.request.now_ms);
     let expiry = i64::try_from(duration_secs(&config.ocsp_expiry)).unwrap_or(i64::MAX);
     let next_update = (expiry > 0).then(|| now.saturating_add(expiry));
     ocsp_http_response(sign_response(&signer, &statuses, now, next_update, nonce.as_deref()).await?)
 }
 
-/// The issuer that is asked about, if it may answer.
+/// Finds an issuer that matches `cert_id` and can sign OCSP responses.
 async fn find_responder(
     cx: Cx<'_>,
     cert_id: &OcspCertId,
@@ -252,11 +260,11 @@ async fn find_responder(
     Ok(None)
 }
 
-/// What is known of a certificate.
+/// The status of a certificate in a response.
 #[derive(Clone, Copy, Debug)]
 enum OcspCertStatus {
     Good,
-    /// Seconds since the Unix epoch.
+    /// The revocation time, in seconds since the Unix epoch.
     Revoked(i64),
     Unknown,
 }
@@ -307,6 +315,7 @@ async fn sign_response(
             });
         }
     });
+
     let basic_response = signer
         .key
         .sign_tbs_in_queue::<{ crate::cpu_work::OCSP_QUEUE }>(
@@ -365,8 +374,8 @@ mod tests {
 
     #[test]
     fn a_mutated_request_is_rejected_or_read_as_another_one() {
-        let summary = |(asked, nonce): ParsedOcspRequest| {
-            let ids = asked.into_iter().map(|one| (one.serial_number(), one.der));
+        let summary = |ParsedOcspRequest { cert_ids, nonce }| {
+            let ids = cert_ids.into_iter().map(|id| (id.serial_number(), id.der));
             (ids.collect::<Vec<_>>(), nonce)
         };
         let valid = valid_request();
@@ -393,8 +402,8 @@ mod tests {
             for (at, byte) in changes {
                 *at.get_mut(&mut der) = byte;
             }
-            if let Ok((asked, _)) = parse_request(&der) {
-                prop_assert!(asked.len() <= 2);
+            if let Ok(request) = parse_request(&der) {
+                prop_assert!(request.cert_ids.len() <= 2);
             }
         }
     }

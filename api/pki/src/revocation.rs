@@ -17,13 +17,13 @@ use crate::{
     time, x509,
 };
 
-/// Has the complete list of an issuer made anew.
+/// Records a rebuild of a complete CRL. The CRL is built and signed when it is next requested.
 pub(crate) async fn rebuild_crl(cx: Cx<'_>, crl_id: &str) -> Result<(), Failure> {
     crl_log::record_change(cx, crl_id, None, Vec::new(), true).await?;
     Ok(())
 }
 
-/// The same for all issuers.
+/// Records a rebuild of the complete CRL of every issuer.
 pub(crate) async fn rebuild_all_crls(cx: Cx<'_>) -> Result<(), Failure> {
     let mut crl_ids = Vec::new();
     for id in PkiRegistry::load(cx).await?.issuers.keys() {
@@ -45,13 +45,13 @@ pub(crate) struct RotateCrlResponse {
     success: bool,
 }
 
-/// `crl/rotate`.
+/// Handles `crl/rotate`.
 pub(crate) async fn rotate_crls(cx: Cx<'_>, (): ()) -> Result<Data<RotateCrlResponse>, Failure> {
     rebuild_all_crls(cx).await?;
     Ok(Data(RotateCrlResponse { success: true }))
 }
 
-/// `crl/rotate-delta`: deltas are always up to date.
+/// Handles `crl/rotate-delta`. It rebuilds nothing, because delta CRLs are always current.
 pub(crate) async fn rotate_delta_crls(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let response = Response::from_data(&RotateCrlResponse { success: true })?;
     if CrlConfig::load(cx).await?.enable_delta {
@@ -60,14 +60,14 @@ pub(crate) async fn rotate_delta_crls(cx: Cx<'_>, (): ()) -> Result<Response, Fa
     Ok(response.with_warning("Nothing was rebuilt, because delta CRLs are not enabled."))
 }
 
-/// As [`revoke_certificate`], in the mount's queue, and commits the transaction. Only on the leader.
+/// Runs [`revoke_certificate`] under the mount's CRL lock, and commits the transaction. Must run on the leader.
 pub(crate) async fn revoke_and_commit(cx: Cx<'_>, serial: &str, der: &[u8]) -> Result<(), Failure> {
     let _guard = crl_lock::acquire(cx).await;
     revoke_certificate(cx, serial, der).await?;
     cx.store.commit_now().await
 }
 
-/// Revokes a certificate that one of the issuers has signed. Doing it again changes nothing.
+/// Revokes a certificate that an issuer of this mount has signed. It is idempotent.
 async fn revoke_certificate(
     cx: Cx<'_>,
     serial: &str,
@@ -76,6 +76,7 @@ async fn revoke_certificate(
     if let Some(existing) = cx.store.get::<CertificateRevocation>(serial).await? {
         return Ok(existing);
     }
+
     let certificate = x509::parse_certificate(der)?;
     let mut crl_id = None;
     for id in PkiRegistry::load(cx).await?.issuers.keys() {
@@ -94,8 +95,12 @@ async fn revoke_certificate(
             crl_id = Some(issuer.crl);
         }
     }
+
     let crl_id = crl_id.ok_or_else(|| {
-        Failure::bad_request("no issuer of this mount has signed the certificate; to revoke it, import the CA that did, with its key")
+        Failure::bad_request(
+            "no issuer of this mount has signed the certificate; to revoke it, import the CA that \
+             did, with its key",
+        )
     })?;
     add_to_crl(
         cx,
@@ -106,7 +111,7 @@ async fn revoke_certificate(
     .await
 }
 
-/// Adds a serial number to a list, whoever it belongs to.
+/// Adds a serial number to a CRL, without checking which issuer signed the certificate.
 pub(crate) async fn add_to_crl(
     cx: Cx<'_>,
     serial: &str,
@@ -125,13 +130,13 @@ pub(crate) async fn add_to_crl(
     )
 }
 
-/// The number of revocations on `crl`, of which this request has added `added`. Those from feature level 1 are counted once.
+/// The number of revocations on a CRL, including the `added` ones of this request. Those from feature level 1 are counted once, by listing them.
 async fn count_revocations(cx: Cx<'_>, crl_id: &str, added: usize) -> Result<usize, Failure> {
     let mut state = CrlStateRecord::load(cx, crl_id).await?;
     if let Some(size) = state.size {
         return Ok(usize::try_from(size).unwrap_or(usize::MAX));
     }
-    // Whatever changes the listing also changes `list`, on which the request is conditional.
+    // Every change of the listing also changes the CRL's state, on which this request is conditional.
     let size = cx
         .store
         .list(&revocation_store::crl_entries_folder(crl_id))
@@ -152,21 +157,22 @@ pub(crate) struct PkiLeaseData {
     serial_number: String,
 }
 
-/// A lease until `not_after`, seconds since the Unix epoch. A certificate cannot be given more time, so neither can its lease.
+/// Creates a lease that lasts until `not_after`, in seconds since the Unix epoch. It is not renewable, because a certificate cannot be extended.
 ///
 /// # Errors
-/// If the mount allows no lease that long: its end would revoke the certificate early.
+/// If that exceeds the mount's maximum lease TTL: a shorter lease would revoke the certificate early.
 pub(crate) fn certificate_lease(
     cx: Cx<'_>,
     serial_number: String,
     not_after: i64,
 ) -> Result<Lease, Failure> {
     let remaining_secs = not_after.saturating_sub(time::ms_to_secs(cx.request.now_ms));
-    // 0 would be the mount's default.
+    // A TTL of 0 would select the mount's default.
     let ttl = u64::try_from(remaining_secs).unwrap_or(0).max(1);
     if ttl > cx.request.mount.max_lease_ttl {
         return Err(Failure::bad_request(
-            "with generate_lease, the certificate's TTL cannot exceed the mount's max_lease_ttl: request a shorter TTL, or tune the mount",
+            "with generate_lease, the certificate's TTL cannot exceed the mount's max_lease_ttl: \
+             request a shorter TTL, or tune the mount",
         ));
     }
     Ok(Lease {
@@ -175,7 +181,7 @@ pub(crate) fn certificate_lease(
     })
 }
 
-/// Revokes the certificate of a lease that has ended, unless it has expired with it.
+/// Revokes the certificate of an expired or revoked lease, unless the certificate has expired too.
 pub(crate) async fn revoke_lease(cx: Cx<'_>, lease_data: PkiLeaseData) -> Result<(), Failure> {
     let Some(der) = cert_store::get(cx, &lease_data.serial_number).await? else {
         return Ok(());
@@ -184,13 +190,13 @@ pub(crate) async fn revoke_lease(cx: Cx<'_>, lease_data: PkiLeaseData) -> Result
         return Ok(());
     }
     match revoke_and_commit(cx, &lease_data.serial_number, &der).await {
-        // Its issuer was deleted: there is no list to put it in, however often this is tried.
+        // `BadRequest` means that the issuer was deleted. There is no CRL to add to, so a retry cannot succeed.
         Ok(()) | Err(Failure::BadRequest(_)) => Ok(()),
         Err(other) => Err(other),
     }
 }
 
-/// Or will have before anybody reads a list.
+/// Whether a certificate has expired, or will within two seconds, before a client would read the CRL.
 fn has_expired(cx: Cx<'_>, der: &[u8]) -> Result<bool, Failure> {
     Ok(x509::not_after(der)? < time::ms_to_secs(cx.request.now_ms) + 2)
 }
@@ -228,7 +234,7 @@ pub(crate) struct RevokeCertificateResponse {
     state: &'static str,
 }
 
-/// Serial number and DER of what is meant.
+/// Returns the serial number and DER of the certificate that a request identifies by `serial` or by `pem`.
 async fn resolve_certificate(
     cx: Cx<'_>,
     serial: &str,
@@ -276,13 +282,15 @@ async fn stage_revocation(
             "certificate {serial} has already expired, so it is not added to the CRL"
         )));
     }
+
     let revocation = revoke_certificate(cx, &serial, &der).await?;
     if cert_store::get(cx, &serial).await?.is_none() {
-        // So that it can be looked at.
+        // Store the certificate, so that it can be read like any other.
         let not_after = x509::not_after(&der)?;
         cert_store::put(cx, &serial, &der, not_after);
         expiry_index::mark_revoked(cx, &serial, not_after);
     }
+
     if config.size_limit().is_some() && !config.auto_rebuild && !config.disable {
         let size = count_revocations(cx, &revocation.crl, usize::from(is_new)).await?;
         if let Err(reason) = config.check_size(size) {
@@ -295,6 +303,7 @@ async fn stage_revocation(
             });
         }
     }
+
     Response::from_data(&RevokeCertificateResponse {
         revocation_time: time::ms_to_secs(revocation.at),
         revocation_time_rfc3339: time::ms_to_rfc3339(revocation.at),
@@ -302,7 +311,7 @@ async fn stage_revocation(
     })
 }
 
-/// For operators.
+/// Handles `revoke`, which needs no proof of possession.
 pub(crate) async fn revoke_by_serial_or_pem(
     cx: Cx<'_>,
     params: RevokeCertificateRequest,
@@ -314,7 +323,7 @@ pub(crate) async fn revoke_by_serial_or_pem(
     .await
 }
 
-/// For who has the certificate's key.
+/// Handles `revoke-with-key`, for a caller that has the certificate's private key.
 pub(crate) async fn revoke_with_key(
     cx: Cx<'_>,
     params: RevokeWithKeyRequest,
@@ -324,6 +333,7 @@ pub(crate) async fn revoke_with_key(
         return Err(Failure::bad_request("revoke-with-key needs private_key"));
     }
     let (serial, der) = resolve_certificate(cx, &params.serial_number, &params.certificate).await?;
+
     let blocks = pem::blocks(key_pem).map_err(|reason| {
         Failure::BadRequest(format!("failed to parse provided private key: {reason}"))
     })?;
@@ -334,6 +344,7 @@ pub(crate) async fn revoke_with_key(
         }
     }
     let key = key.ok_or_else(|| Failure::bad_request("failed to parse provided private key"))?;
+
     if key.public_key_der()? != x509::parse_certificate(&der)?.public_key().raw {
         return Err(Failure::bad_request_multierror(
             "provided private key does not match certificate's public key",

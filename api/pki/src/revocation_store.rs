@@ -5,12 +5,12 @@ use strongroom_kit::{Cx, Failure, StoredRecord, store::empty_value};
 
 use crate::{crl_log::CrlLogEntry, expiry_index};
 
-/// That a certificate is revoked.
+/// The revocation of a certificate, stored under its serial number.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct CertificateRevocation {
-    /// Milliseconds since the Unix epoch.
+    /// Revocation time, in milliseconds since the Unix epoch.
     pub(crate) at: u64,
-    /// The list that it is in.
+    /// ID of the CRL that lists the certificate.
     pub(crate) crl: String,
 }
 
@@ -18,12 +18,12 @@ impl StoredRecord for CertificateRevocation {
     const FOLDER: &str = "revoked";
 }
 
-/// The names of the values here say everything: serial number, comma, time.
+/// The folder of a CRL's entries. Their values are empty, and their names are `SERIAL,REVOKED_AT_MS`.
 pub(crate) fn crl_entries_folder(crl_id: &str) -> String {
     ["listed/", crl_id].concat()
 }
 
-/// Stores a revocation of the time `at`. The caller must record it in the state of its CRL.
+/// Stores a revocation. The caller must record it in the state of its CRL.
 pub(crate) fn put(
     cx: Cx<'_>,
     serial: &str,
@@ -49,7 +49,7 @@ pub(crate) async fn is_revoked_untracked(cx: Cx<'_>, serial: &str) -> Result<boo
     Ok(cx.store.read_untracked(&path, false).await?.is_some())
 }
 
-/// Forgets that a certificate was revoked, once it has expired. The caller must record the returned entry as removed from its CRL.
+/// Removes the revocation of an expired certificate. The caller must record the returned entry as removed from its CRL.
 pub(crate) fn remove(cx: Cx<'_>, serial: &str, revocation: &CertificateRevocation) -> CrlLogEntry {
     cx.store.remove::<CertificateRevocation>(serial);
     let entry_path = format!(

@@ -1,4 +1,4 @@
-//! Roles: what may be asked for, and what certificates look like.
+//! Roles: which certificates a caller may request, and what they contain.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -141,14 +141,13 @@ impl StoredRecord for PkiRole {
     const FOLDER: &str = "role";
 }
 
-/// What keys are used for if nobody says it.
+/// The key usages that apply if none are configured.
 pub(crate) const DEFAULT_KEY_USAGE: [&str; 3] =
     ["DigitalSignature", "KeyAgreement", "KeyEncipherment"];
 
 impl Default for PkiRole {
     fn default() -> Self {
-        let to_strings =
-            |to_strings: &[&str]| to_strings.iter().map(|word| (*word).to_owned()).collect();
+        let to_strings = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
         Self {
             allow_any_name: false,
             allow_bare_domains: false,
@@ -208,7 +207,7 @@ impl Default for PkiRole {
 }
 
 impl PkiRole {
-    /// A role that allows everything which a holder of the issuer's rights can have signed.
+    /// A role that allows any name and key type, for endpoints whose caller may have anything signed by the issuer.
     pub(crate) fn unrestricted() -> Self {
         let wildcard = || vec!["*".to_owned()];
         Self {
@@ -228,24 +227,27 @@ impl PkiRole {
         }
     }
 
-    /// Finds what cannot be, in Vault's words, and says what was left open.
+    /// Rejects invalid settings with Vault's error messages, and fills in defaults.
     fn normalize_and_validate(&mut self) -> Result<(), Failure> {
         let reject = |reason: &str| Err(Failure::bad_request(reason));
         if self.max_ttl.0 > 0 && self.ttl > self.max_ttl {
             return reject("\"ttl\" value must be less than \"max_ttl\" value");
         }
+
         match self.key_type.as_str() {
             "" => return reject("key_type must not be empty"),
             // `key_bits` has no effect on these, and reads back as it was written.
             "any" | "ed25519" => {}
             name => {
                 let kind = PkiKeyType::parse(name, self.key_bits)?;
-                (self.key_type, self.key_bits) = (kind.name().to_owned(), kind.bits());
+                self.key_type = kind.name().to_owned();
+                self.key_bits = kind.bits();
             }
         }
         if !matches!(self.signature_bits, 0 | 256 | 384 | 512) {
             return reject("invalid signature_bits: must be 0, 256, 384 or 512");
         }
+
         self.normalize_cn_validations()?;
         for id in &self.ext_key_usage_oids {
             if asn1::parse_oid(id).is_none() {
@@ -271,6 +273,7 @@ impl PkiRole {
                 )));
             }
         }
+
         self.normalize_validity_bounds()?;
         if self.issuer_ref.is_empty() {
             DEFAULT_REF.clone_into(&mut self.issuer_ref);
@@ -342,10 +345,12 @@ impl PkiRole {
                 keywords.contains(&"ttl-limited") && crate::time::parse_rfc3339(bound).is_ok();
             if !keywords.contains(&bound.as_str()) && !is_time {
                 return Err(Failure::bad_request(
-                    "not_before_bound must be permit, forbid or duration, and not_after_bound must be permit, forbid, ttl-limited or an RFC 3339 time",
+                    "not_before_bound must be permit, forbid or duration, and not_after_bound must \
+                     be permit, forbid, ttl-limited or an RFC 3339 time",
                 ));
             }
         }
+
         for time in [&self.not_before, &self.not_after] {
             if !time.is_empty() {
                 crate::time::parse_rfc3339(time)?;
@@ -356,7 +361,7 @@ impl PkiRole {
 }
 
 impl PkiRole {
-    /// The role as it is for the caller: with templates filled in, and without those that cannot be.
+    /// Expands the role's identity templates for the caller. A pattern that cannot be expanded is dropped.
     pub(crate) async fn expand_identity_templates(mut self, cx: Cx<'_>) -> Result<Self, Failure> {
         let allows_globs = self.allow_globs_in_identity_templates;
         for (is_template, patterns) in [
@@ -384,7 +389,7 @@ async fn expand_templates(
             expanded.push(pattern);
         } else if !entity_id.is_empty() {
             let rendered = cx.request.identities.fill(entity_id, &pattern).await?;
-            // Whoever chooses a name must not thereby allow all others.
+            // A caller who chooses a name that contains `*` must not gain access to other names.
             expanded.extend(
                 rendered.filter(|rendered| {
                     allows_globs || count_stars(rendered) == count_stars(&pattern)
@@ -395,7 +400,7 @@ async fn expand_templates(
     Ok(expanded)
 }
 
-/// Makes a role, or puts a new one in its place: what is not said is as if it had never been.
+/// Creates or replaces a role. Omitted fields are reset to their defaults.
 pub(crate) async fn write_role(
     cx: Cx<'_>,
     change: PartialUpdate<PkiRole>,
@@ -403,7 +408,7 @@ pub(crate) async fn write_role(
     validate_and_store_role(cx, &change.name, change.apply_to(None)?).await
 }
 
-/// Changes some of its settings.
+/// Updates the given fields of a role.
 pub(crate) async fn patch_role(
     cx: Cx<'_>,
     change: PartialUpdate<PkiRole>,
@@ -426,9 +431,10 @@ async fn validate_and_store_role(
     }
     role.normalize_and_validate()?;
     role.normalize_serial_number_source(cx.store.feature_level())?;
-    // What is not stored cannot be found when its lease ends.
+    // A certificate that is not stored cannot be found when its lease expires.
     let ignores_generate_lease = role.no_store && std::mem::take(&mut role.generate_lease);
     cx.store.put(name, &role)?;
+
     let registry = PkiRegistry::load(cx).await?;
     let mut response = Response::from_data(&role.clone().with_response_defaults())?;
     if ignores_generate_lease {
@@ -436,7 +442,9 @@ async fn validate_and_store_role(
     }
     if registry.resolve_issuer(&role.issuer_ref).is_err() {
         response = response.with_warning(if role.issuer_ref == DEFAULT_REF {
-            "The role uses the default issuer, and the mount has none yet. Set one at config/issuers.".to_owned()
+            "The role uses the default issuer, and the mount has none yet. Set one at \
+             config/issuers."
+                .to_owned()
         } else {
             format!(
                 "The role uses the issuer {}, which does not exist yet.",
@@ -445,14 +453,14 @@ async fn validate_and_store_role(
         });
     }
     if role.key_type == "any" && role.allow_any_name && !role.enforce_hostnames {
-        // As in Vault this is allowed; who reads the answer should know.
+        // Vault allows this too, but the operator should know.
         response =
             response.with_warning("this role allows certificates for any name and any key type");
     }
     Ok(response)
 }
 
-/// Shows one.
+/// Reads a role.
 pub(crate) async fn read_role(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
@@ -470,7 +478,7 @@ pub(crate) async fn list_roles(cx: Cx<'_>, (): ()) -> Result<Data<KeyList>, Fail
     KeyList::or_not_found(cx.store.names_page::<PkiRole>("", &cx.page()?).await?)
 }
 
-/// What a key may be used for, as bits: the first is the highest.
+/// Converts key usage names to bits, with bit 0 of RFC 5280 as the most significant. Unknown names are ignored.
 pub(crate) fn key_usage_bits(names: &[String]) -> u16 {
     // RFC 5280 §4.2.1.3, in its order.
     const KEY_USAGE_NAMES: [&str; 9] = [
@@ -498,7 +506,7 @@ pub(crate) fn key_usage_bits(names: &[String]) -> u16 {
     usage
 }
 
-/// Other uses of a key, under the names that Vault knows.
+/// The OID of an extended key usage, by its name in Vault.
 pub(crate) fn ext_key_usage_oid(name: &str) -> Option<StaticOid> {
     let name = name.trim().to_ascii_lowercase();
     Some(match name.strip_prefix("extkeyusage").unwrap_or(&name) {
@@ -526,7 +534,7 @@ pub(crate) const CODE_SIGNING: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 3, 3];
 pub(crate) const EMAIL_PROTECTION: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 3, 4];
 pub(crate) const OCSP_SIGNING: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 3, 9];
 
-/// The policies of a `policy_identifiers` that is JSON inside a string, as Terraform sends it, and so must not be split at its commas.
+/// Parses a `policy_identifiers` that is JSON inside a string, as Terraform sends it. It must not be split at its commas. Returns `None` for any other form.
 fn parse_json_policies(raw_field: &Value) -> Result<Option<Vec<String>>, Failure> {
     let text = match raw_field.as_array().map(Vec::as_slice) {
         Some([only]) => only.as_str(),
@@ -538,12 +546,17 @@ fn parse_json_policies(raw_field: &Value) -> Result<Option<Vec<String>>, Failure
     else {
         return Ok(None);
     };
-    let parsed: Value = serde_json::from_str(text)
-        .map_err(|_| Failure::bad_request("policy_identifiers must be a list of OIDs, or a JSON array of objects with oid, cps and notice"))?;
+    let parsed: Value = serde_json::from_str(text).map_err(|_| {
+        Failure::bad_request(
+            "policy_identifiers must be a list of OIDs, or a JSON array of objects with oid, cps \
+             and notice",
+        )
+    })?;
     let Some(items) = parsed.as_array() else {
         return Ok(Some(vec![text.to_owned()]));
     };
-    // In the form in which Vault returns it.
+
+    // Store each policy in the form in which Vault returns it.
     let to_stored_form = |item: &Value| {
         if let Some(id) = item.as_str() {
             return id.to_owned();
@@ -559,7 +572,7 @@ fn parse_json_policies(raw_field: &Value) -> Result<Option<Vec<String>>, Failure
     Ok(Some(items.iter().map(to_stored_form).collect()))
 }
 
-/// A policy as operators write it: an identifier, or `{"oid":…,"cps":…,"notice":…}`.
+/// Parses a policy identifier: an OID, or `{"oid":…,"cps":…,"notice":…}`.
 pub(crate) fn parse_policy(text: &str) -> Option<asn1::CertificatePolicy> {
     #[derive(Default, Deserialize)]
     #[serde(default)]

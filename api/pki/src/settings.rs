@@ -46,7 +46,7 @@ impl PkiUrlsConfig {
             && self.ocsp_servers.is_empty()
     }
 
-    /// Whether a certificate can hold all of them.
+    /// Whether all URLs are ASCII, as a certificate requires.
     pub(crate) fn is_ascii(&mut self) -> bool {
         let lists = self.lists_mut();
         lists
@@ -54,7 +54,7 @@ impl PkiUrlsConfig {
             .all(|(_, urls)| urls.iter().all(|url| url.is_ascii()))
     }
 
-    /// Finds what is no address, in Vault's words. Templates are looked at when they are filled in.
+    /// Rejects invalid URLs with Vault's error message. Templates are checked when they are expanded.
     pub(crate) fn validate(&mut self) -> Result<(), Failure> {
         let is_template = self.enable_templating;
         for (field, urls) in self.lists_mut() {
@@ -70,7 +70,7 @@ impl PkiUrlsConfig {
     }
 }
 
-/// `scheme://…` in ASCII.
+/// Whether `text` has the form `scheme://…` and is printable ASCII without spaces.
 pub(crate) fn is_url(text: &str) -> bool {
     text.split_once("://")
         .is_some_and(|(scheme, rest)| is_scheme(scheme) && !rest.is_empty())
@@ -155,7 +155,7 @@ impl Default for CrlConfig {
     }
 }
 
-/// Seconds in a text that was checked when it was stored.
+/// Converts a duration to seconds. The text was validated when it was stored.
 pub(crate) fn duration_secs(text: &str) -> u64 {
     duration::parse(text).unwrap_or_default()
 }
@@ -174,7 +174,8 @@ impl CrlConfig {
     pub(crate) fn check_size(&self, entry_count: usize) -> Result<(), Failure> {
         match self.size_limit().filter(|limit| entry_count > *limit) {
             Some(limit) => Err(Failure::Refused(format!(
-                "revocation list size ({entry_count}) exceeds configured maximum ({limit}); raise max_crl_entries in config/crl, or run tidy"
+                "revocation list size ({entry_count}) exceeds configured maximum ({limit}); raise \
+                 max_crl_entries in config/crl, or run tidy"
             ))),
             None => Ok(()),
         }
@@ -186,7 +187,7 @@ impl CrlConfig {
         self
     }
 
-    /// Finds what cannot be, in Vault's words.
+    /// Rejects invalid settings with Vault's error messages.
     pub(crate) fn validate(&self, feature_level: u32) -> Result<(), Failure> {
         for (field, text) in [
             ("expiry", &self.expiry),
@@ -201,6 +202,7 @@ impl CrlConfig {
             }
             duration::require_level(field, text, feature_level)?;
         }
+
         if duration_secs(&self.expiry) == 0 {
             return Err(Failure::bad_request("expiry must be greater than 0"));
         }
@@ -208,18 +210,22 @@ impl CrlConfig {
             && duration_secs(&self.auto_rebuild_grace_period) >= duration_secs(&self.expiry)
         {
             return Err(Failure::BadRequest(format!(
-                "with auto_rebuild, auto_rebuild_grace_period ({}) must be shorter than expiry ({})",
+                "with auto_rebuild, auto_rebuild_grace_period ({}) must be shorter than expiry \
+                 ({})",
                 self.auto_rebuild_grace_period, self.expiry
             )));
         }
+
         if self.cross_cluster_revocation || self.unified_crl || self.unified_crl_on_existing_paths {
             return Err(Failure::bad_request(
-                "Cross-cluster revocation and unified CRLs are not available: replication between clusters is not supported",
+                "Cross-cluster revocation and unified CRLs are not available: replication between \
+                 clusters is not supported",
             ));
         }
         if self.enable_delta && !self.auto_rebuild {
             return Err(Failure::bad_request(
-                "enable_delta needs auto_rebuild: without it, every revocation rebuilds the complete CRL",
+                "enable_delta needs auto_rebuild: without it, every revocation rebuilds the \
+                 complete CRL",
             ));
         }
         Ok(())

@@ -15,7 +15,7 @@ use crate::{
     tidy_settings::PkiAutoTidyConfig,
 };
 
-/// The table.
+/// The endpoints of the `pki` engine, with its lease handler and periodic task.
 #[must_use]
 pub fn endpoints() -> Endpoints {
     let description =

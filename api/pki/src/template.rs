@@ -20,11 +20,11 @@ use crate::{
     x509::{self, VerifiedCsr},
 };
 
-/// What a request says, whichever it is.
+/// The names and validity period in a request, common to all endpoints that create a certificate or CSR.
 #[derive(Clone, Default)]
 pub(crate) struct RequestedCertificateFields {
     pub(crate) common_name: String,
-    /// With commas.
+    /// Comma-separated DNS names and email addresses.
     pub(crate) alt_names: String,
     pub(crate) ip_sans: Vec<String>,
     pub(crate) uri_sans: Vec<String>,
@@ -32,13 +32,13 @@ pub(crate) struct RequestedCertificateFields {
     pub(crate) user_ids: Vec<String>,
     pub(crate) serial_number: String,
     pub(crate) exclude_cn_from_sans: bool,
-    /// Seconds; 0: it does not say.
+    /// In seconds. 0 if the request sets no TTL.
     pub(crate) ttl: u64,
     pub(crate) not_before: String,
     pub(crate) not_after: String,
 }
 
-/// Whom a certificate is for, and for how long.
+/// The subject, SANs and validity period of a new certificate.
 pub(crate) struct CertificateTemplate {
     pub(crate) subject: DistinguishedName,
     pub(crate) sans: SubjectAltNames,
@@ -47,12 +47,12 @@ pub(crate) struct CertificateTemplate {
     pub(crate) not_after: i64,
     /// Whether `not_after` was shortened to the issuer's.
     pub(crate) is_truncated: bool,
-    /// For who asked.
+    /// Warnings for the response.
     pub(crate) warnings: Vec<String>,
 }
 
 impl CertificateTemplate {
-    /// Checks everything. `signer`: who will sign, if not the key itself.
+    /// Checks the request against the role and builds the template. `issuer_certificate` is `None` for a root or a CSR, which its own key signs.
     pub(crate) fn build(
         cx: Cx<'_>,
         role: &PkiRole,
@@ -69,6 +69,7 @@ impl CertificateTemplate {
         if !common_name.is_empty() {
             rules.check_common_name(&common_name)?;
         }
+
         let from_csr = |attribute_oid: StaticOid| {
             csr.map_or_else(Vec::new, |csr| {
                 x509::attribute_values(csr.subject(), attribute_oid)
@@ -82,11 +83,13 @@ impl CertificateTemplate {
         if let Some(number) = &serial_number {
             rules.check_serial_number(number)?;
         }
+
         let source = match csr {
             Some(_) if role.use_csr_sans => "CSR",
             _ => "the API",
         };
         rules.check_alt_names(&sans, source)?;
+
         let user_ids = match params.user_ids.as_slice() {
             [] => from_csr(asn1::USER_ID),
             ids => ids.to_vec(),
@@ -94,6 +97,7 @@ impl CertificateTemplate {
         for id in &user_ids {
             rules.check_user_id(id)?;
         }
+
         let mut warnings = Vec::new();
         if sans.dns.iter().any(|name| name.contains('_')) {
             warnings.push(
@@ -101,6 +105,7 @@ impl CertificateTemplate {
                     .to_owned(),
             );
         }
+
         let not_before = resolve_not_before(cx, role, params, &mut warnings)?;
         let (not_after, is_truncated) = resolve_not_after(
             cx,
@@ -117,6 +122,7 @@ impl CertificateTemplate {
                 time::secs_to_rfc3339(not_after)
             )));
         }
+
         Ok(Self {
             subject: build_subject(
                 role,
@@ -132,7 +138,7 @@ impl CertificateTemplate {
         })
     }
 
-    /// The extension with its names. Critical if nothing else says whose certificate it is.
+    /// The SAN extension. It is critical if the subject is empty.
     pub(crate) fn san_extension(&self) -> Result<Option<DerExtension>, Failure> {
         self.sans.to_extension(self.subject.is_empty())
     }
@@ -153,7 +159,7 @@ fn build_subject(
         }
         distinct
     };
-    // The order is part of the name, and is Vault's.
+    // The order of the attributes is part of the name. This is Vault's order.
     let mut attributes = vec![
         (asn1::COUNTRY, unique(&role.country)),
         (asn1::PROVINCE, unique(&role.province)),
@@ -169,24 +175,28 @@ fn build_subject(
     DistinguishedName(attributes)
 }
 
-/// Common name and other names, from the request for a certificate or from its fields, as the role says.
+/// The common name and the SANs, from the CSR or from the request fields, as the role selects.
 fn requested_names(
     role: &PkiRole,
     params: &RequestedCertificateFields,
     csr: Option<&VerifiedCsr<'_>>,
 ) -> Result<(String, SubjectAltNames), Failure> {
-    let csr_common_name = csr.filter(|_| role.use_csr_common_name);
-    let csr_common_name =
-        csr_common_name.and_then(|csr| x509::first_attribute(csr.subject(), asn1::COMMON_NAME));
+    let csr_common_name = if role.use_csr_common_name {
+        csr.and_then(|csr| x509::first_attribute(csr.subject(), asn1::COMMON_NAME))
+    } else {
+        None
+    };
     let common_name = csr_common_name
         .filter(|name| !name.is_empty())
         .unwrap_or_else(|| params.common_name.clone());
     if common_name.is_empty() && role.require_cn {
         return Err(Failure::bad_request(
-            "common_name is required, unless the role has require_cn=false, or has use_csr_common_name=true and the CSR contains one",
+            "common_name is required, unless the role has require_cn=false, or has \
+             use_csr_common_name=true and the CSR contains one",
         ));
     }
-    let san_csr = csr.filter(|_| role.use_csr_sans);
+
+    let san_csr = if role.use_csr_sans { csr } else { None };
     let mut names = match san_csr {
         Some(csr) => csr.sans()?,
         None => SubjectAltNames::default(),
@@ -195,14 +205,18 @@ fn requested_names(
         Some(_) => Vec::new(),
         None => params.alt_names.split(',').map(str::trim).collect(),
     };
-    let common_name_san = Some(common_name.as_str()).filter(|_| !params.exclude_cn_from_sans);
+    let common_name_san = if params.exclude_cn_from_sans {
+        None
+    } else {
+        Some(common_name.as_str())
+    };
     for name in common_name_san.into_iter().chain(requested_sans) {
         let list = if name.contains('@') {
             &mut names.emails
         } else if is_dns_name(name) {
             &mut names.dns
         } else if name.is_empty() || name == common_name {
-            // As in Vault, a common name that is no DNS name is in the subject only.
+            // As in Vault, a common name that is not a DNS name appears only in the subject.
             continue;
         } else if name.is_ascii() {
             return Err(Failure::BadRequest(format!(
@@ -217,6 +231,7 @@ fn requested_names(
             list.push(name.to_owned());
         }
     }
+
     let other_sans = parse_other_sans(&params.other_sans).map_err(|reason| {
         Failure::BadRequest(format!("could not parse requested other SAN: {reason}"))
     })?;
@@ -238,7 +253,7 @@ fn requested_names(
     Ok((common_name, names))
 }
 
-/// When it begins, seconds since the Unix epoch.
+/// The start of the validity period, in seconds since the Unix epoch.
 fn resolve_not_before(
     cx: Cx<'_>,
     role: &PkiRole,
@@ -254,6 +269,7 @@ fn resolve_not_before(
     if params.not_before.is_empty() {
         return Ok(earliest);
     }
+
     if role.not_before_bound == "forbid" {
         return Err(Failure::bad_request(
             "not_before_bound is set to forbid. not_before cannot be provided.",
@@ -268,12 +284,16 @@ fn resolve_not_before(
         )));
     }
     if not_before < earliest {
-        warnings.push("not_before backdates this certificate by more than not_before_duration, which Vault does not do; a role prevents it with not_before_bound=duration".to_owned());
+        warnings.push(
+            "not_before backdates this certificate by more than not_before_duration, which Vault \
+             does not do; a role prevents it with not_before_bound=duration"
+                .to_owned(),
+        );
     }
     Ok(not_before)
 }
 
-/// When it expires, in seconds since the Unix epoch, and whether that was shortened to the issuer's expiry.
+/// The end of the validity period, in seconds since the Unix epoch, and whether it was truncated to the issuer's expiry.
 fn resolve_not_after(
     cx: Cx<'_>,
     role: &PkiRole,
@@ -289,6 +309,7 @@ fn resolve_not_after(
             "not_after_bound is set to forbid. not_after cannot be provided.",
         ));
     }
+
     let explicit = match (role.not_after.as_str(), params.not_after.as_str()) {
         ("", "") => None,
         ("", from_request) => Some(time::parse_rfc3339(from_request)?),
@@ -299,6 +320,7 @@ fn resolve_not_after(
             "ttl and not_after are mutually exclusive",
         ));
     }
+
     let ttl = resolve_ttl_secs(cx, role, params, warnings);
     let ttl_limit = now.saturating_add(i64::try_from(ttl).unwrap_or(i64::MAX));
     let reject = |not_after: i64, limit: &str| {
@@ -312,6 +334,7 @@ fn resolve_not_after(
         let ttl = duration::format_go(Duration::from_secs(ttl));
         return reject(not_after, &format!("the TTL of {ttl}"));
     }
+
     let requested = not_after;
     if let Some(issuer_certificate) = issuer_certificate {
         let issuer_not_after = issuer_certificate.validity().not_after.timestamp();
@@ -320,7 +343,8 @@ fn resolve_not_after(
                 if not_after > issuer_not_after =>
             {
                 return Err(Failure::BadRequest(format!(
-                    "the certificate's notAfter would be {}, beyond the expiration of its issuer at {}",
+                    "the certificate's notAfter would be {}, beyond the expiration of its issuer \
+                     at {}",
                     time::secs_to_rfc3339(not_after),
                     time::secs_to_rfc3339(issuer_not_after)
                 )));
@@ -331,6 +355,7 @@ fn resolve_not_after(
             | LeafNotAfterBehavior::Permit => {}
         }
     }
+
     if let Ok(max_not_after) = time::parse_rfc3339(bound)
         && not_after > max_not_after
     {
@@ -339,7 +364,7 @@ fn resolve_not_after(
     Ok((not_after, not_after < requested))
 }
 
-/// Seconds.
+/// The TTL of the request, or else of the role or the mount. It is capped at the maximum TTL, with a warning.
 fn resolve_ttl_secs(
     cx: Cx<'_>,
     role: &PkiRole,
@@ -363,7 +388,7 @@ fn resolve_ttl_secs(
     ttl.min(max_ttl)
 }
 
-/// What a key may be used for besides, as a role says.
+/// The extended key usages that a role selects by flag, name or OID, without duplicates.
 pub(crate) fn ext_key_usage_oids(role: &PkiRole) -> Vec<ObjectIdentifier> {
     let flags = [
         (role.server_flag, role::SERVER_AUTH),
@@ -387,7 +412,7 @@ pub(crate) fn ext_key_usage_oids(role: &PkiRole) -> Vec<ObjectIdentifier> {
     oids
 }
 
-/// What every certificate of an issuer says about it.
+/// The extensions that describe the issuer in each of its certificates: the authority key identifier and the URLs.
 pub(crate) fn issuer_extensions(
     signing_issuer: &SigningIssuer,
     urls: &PkiUrlsConfig,
@@ -398,7 +423,7 @@ pub(crate) fn issuer_extensions(
     Ok(extensions)
 }
 
-/// Where there is more to know.
+/// The AIA, CRL Distribution Points and Freshest CRL extensions, for the URLs that are set.
 pub(crate) fn url_extensions(urls: &PkiUrlsConfig) -> Vec<DerExtension> {
     let mut extensions = Vec::new();
     if !urls.ocsp_servers.is_empty() || !urls.issuing_certificates.is_empty() {
@@ -418,14 +443,14 @@ pub(crate) fn url_extensions(urls: &PkiUrlsConfig) -> Vec<DerExtension> {
     extensions
 }
 
-/// The name of the key in `public`.
+/// The subject key identifier extension, computed from a public key.
 pub(crate) fn computed_skid_extension(
     spki: &x509_parser::x509::SubjectPublicKeyInfo<'_>,
 ) -> DerExtension {
     skid_extension(&keys::key_identifier(spki))
 }
 
-/// The name of a key.
+/// The subject key identifier extension with the given `id`.
 pub(crate) fn skid_extension(id: &[u8]) -> DerExtension {
     let value = yasna::construct_der(|der| der.write_bytes(id));
     DerExtension::new(asn1::SUBJECT_KEY_ID, false, value)

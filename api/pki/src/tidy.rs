@@ -1,7 +1,7 @@
 //! `tidy`: removes expired records.
 //!
-//! It works in steps, each a command of its own, so that what is done stays done. Nothing that is still valid is ever removed.
-//! What exceeds the limits of a request is left to the periodic job.
+//! Tidy works in steps, each a command of its own, so that progress survives an interruption. It never removes anything that is still valid.
+//! Work beyond the limits of a request is left to the periodic task.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ use crate::{
     time, time_index, x509,
 };
 
-/// What one request does, so that it responds in time.
+/// Limits of one request, so that it responds in time.
 const REQUEST_LIMITS: TidyLimits = TidyLimits {
     max_removals: 20_000,
     max_backfill: 20_000,
@@ -30,7 +30,7 @@ const UNINDEXED_REQUEST_LIMITS: TidyLimits = TidyLimits {
     max_removals: 2_000,
     ..REQUEST_LIMITS
 };
-/// What the continuation of a request does before it updates the status.
+/// Limits of one background round, after which the status is updated.
 const CONTINUATION_LIMITS: TidyLimits = TidyLimits {
     max_backfill: usize::MAX,
     ..REQUEST_LIMITS
@@ -101,7 +101,7 @@ impl StoredRecord for PkiTidyStatus {
     const FOLDER: &str = "tidy";
 }
 
-/// `tidy-status`.
+/// Handles `tidy-status`.
 pub(crate) async fn read_status(cx: Cx<'_>, (): ()) -> Result<Data<PkiTidyStatus>, Failure> {
     let stored = cx.store.get::<PkiTidyStatus>("").await?;
     let mut status = stored.unwrap_or_else(|| PkiTidyStatus {
@@ -118,7 +118,7 @@ pub(crate) async fn read_status(cx: Cx<'_>, (): ()) -> Result<Data<PkiTidyStatus
     Ok(Data(status))
 }
 
-/// `tidy`. It replaces an operation that continues in the background.
+/// Handles `tidy`. It replaces an operation that continues in the background.
 pub(crate) async fn start_tidy(cx: Cx<'_>, options: PkiTidyOptions) -> Result<Response, Failure> {
     if !options.has_operation() {
         let warning = format!("Manual tidy requested but {NOTHING_TO_TIDY_MESSAGE}");
@@ -141,6 +141,7 @@ pub(crate) async fn start_with_limits(
     let can_continue = time_index::is_enabled(cx);
     let mut status =
         run_first_round(cx, options, limits, Instant::now() + MAX_REQUEST_DURATION).await?;
+
     let mut response = accepted_response();
     if can_continue && status.message.is_some() {
         "Running".clone_into(&mut status.state);
@@ -156,6 +157,7 @@ pub(crate) async fn start_with_limits(
             cx.store.remove::<TidyCutoffs>("");
         }
     }
+
     cx.store.put("", &status)?;
     Ok(match status.message {
         Some(message) => response.with_warning(message),
@@ -173,7 +175,7 @@ fn accepted_response() -> Response {
 const UNFINISHED_MESSAGE: &str =
     "more certificates may have expired than one request removes: run tidy again";
 
-/// Tidies with no limit but `until`, and returns whether it has finished. It keeps the status of a request that is still running.
+/// Tidies with no limit but `deadline`, and returns whether it finished. It does not overwrite the status of a request that is still running.
 pub(crate) async fn run_unlimited(
     cx: Cx<'_>,
     options: &PkiTidyOptions,
@@ -200,6 +202,7 @@ async fn run_first_round(
         })
         .await?;
     }
+
     let mut status = PkiTidyStatus {
         state: "Finished".to_owned(),
         time_finished: Some(started.clone()),
@@ -222,7 +225,7 @@ async fn run_first_round(
     Ok(status)
 }
 
-/// What one round has removed.
+/// The result of one round of tidy, for certificates and for ACME.
 struct PkiTidyRound {
     sweep: ExpiredCertificateSweep,
     acme: acme::AcmeTidyRun,
@@ -237,8 +240,12 @@ impl PkiTidyRound {
         deadline: Instant,
         pending: Option<TidyCutoffs>,
     ) -> Result<Self, Failure> {
-        // Without the index, the next round would start from the beginning.
-        let deadline = time_index::is_enabled(cx).then_some(deadline);
+        // Without the index there is no deadline, because the next round would start from the beginning.
+        let deadline = if time_index::is_enabled(cx) {
+            Some(deadline)
+        } else {
+            None
+        };
         let mut sweep = ExpiredCertificateSweep::new(cutoffs.certificates, cutoffs.revoked)
             .with_bounds(deadline, pending);
         let mut is_complete = Box::pin(sweep.run(cx, limits)).await?;
@@ -290,7 +297,7 @@ impl PkiTidyStatus {
     }
 }
 
-/// Continues what a request has left, up to `until`, unless it is cancelled or replaced meanwhile.
+/// Continues the pending operation of a request until `deadline`, unless it is cancelled or replaced meanwhile.
 pub(crate) async fn resume_pending(cx: Cx<'_>, deadline: Instant) -> Result<(), Failure> {
     while Instant::now() < deadline
         && let Some(cutoffs) = cx.store.get::<TidyCutoffs>("").await?
@@ -314,7 +321,7 @@ pub(crate) async fn resume_pending(cx: Cx<'_>, deadline: Instant) -> Result<(), 
     Ok(())
 }
 
-/// Removes issuers that have ended, but the default one.
+/// Removes expired issuers, except the default issuer.
 async fn remove_expired_issuers(
     cx: Cx<'_>,
     is_expired: impl Fn(i64) -> bool,
@@ -332,7 +339,7 @@ async fn remove_expired_issuers(
     registry.save(cx)
 }
 
-/// `tidy-cancel`.
+/// Handles `tidy-cancel`.
 pub(crate) async fn cancel_tidy(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     if cx.store.contains::<TidyCutoffs>("").await? {
         let mut status = cx.store.get::<PkiTidyStatus>("").await?.unwrap_or_default();

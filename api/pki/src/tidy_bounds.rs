@@ -1,14 +1,14 @@
-//! What bounds a tidy operation: the work of one round, the cutoff times, and cancellation.
+//! The bounds of a tidy operation: the limits of one round, the cutoff times, and cancellation.
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, StoredRecord};
 
-/// How much one round of tidy does at most, for certificates and again for ACME.
+/// The limits of one round of tidy. They apply separately to certificates and to ACME.
 #[derive(Clone, Copy)]
 pub(crate) struct TidyLimits {
-    /// Records that it removes.
+    /// Maximum number of records to remove.
     pub(crate) max_removals: u64,
-    /// Records from before feature level 2 that it indexes.
+    /// Maximum number of records from before feature level 2 to index.
     pub(crate) max_backfill: usize,
 }
 

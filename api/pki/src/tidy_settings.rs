@@ -97,7 +97,9 @@ impl PkiTidyOptions {
     }
 }
 
-pub(crate) const NOTHING_TO_TIDY_MESSAGE: &str = "nothing to tidy: set at least one of tidy_cert_store, tidy_revoked_certs, tidy_invalid_certs, tidy_expired_issuers, tidy_move_legacy_ca_bundle and tidy_acme";
+pub(crate) const NOTHING_TO_TIDY_MESSAGE: &str = "nothing to tidy: set at least one of \
+    tidy_cert_store, tidy_revoked_certs, tidy_invalid_certs, tidy_expired_issuers, \
+    tidy_move_legacy_ca_bundle and tidy_acme";
 
 pub(crate) fn cutoff_secs(cx: Cx<'_>, buffer: Seconds) -> i64 {
     time::ms_to_secs(cx.request.now_ms).saturating_sub_unsigned(buffer.0)
@@ -203,7 +205,7 @@ impl Default for PkiAutoTidyConfig {
 }
 
 impl PkiAutoTidyConfig {
-    /// What it would do.
+    /// The options of the tidy operation that these settings start.
     pub(crate) fn tidy_options(&self) -> PkiTidyOptions {
         PkiTidyOptions {
             tidy_cert_store: self.tidy_cert_store,
@@ -231,7 +233,7 @@ impl PkiAutoTidyConfig {
         )
     }
 
-    /// Seconds for which the mount with this accessor waits.
+    /// The startup backoff of a mount, in seconds. A hash of `accessor` selects it from the configured range.
     pub(crate) fn startup_backoff_secs(&self, accessor: &str) -> u64 {
         if self
             .min_startup_backoff_duration
@@ -260,7 +262,8 @@ impl PkiAutoTidyConfig {
             let [min, max] =
                 [min, max].map(|seconds| duration::format_go(Duration::from_secs(seconds)));
             return Err(Failure::BadRequest(format!(
-                "max_startup_backoff_duration {max} must be greater or equal to min_startup_backoff_duration {min}"
+                "max_startup_backoff_duration {max} must be greater or equal to \
+                 min_startup_backoff_duration {min}"
             )));
         }
         Ok(())
@@ -302,6 +305,7 @@ impl PkiAutoTidyConfig {
                 std::mem::take(&mut self.tidy_cross_cluster_revoked_certs),
             ),
         ];
+
         let level = Feature::VaultSettings.level();
         let cleared = settings.into_iter().filter(|(_, was_set)| *was_set);
         cleared

@@ -1,13 +1,13 @@
-//! Times as clients write them, and as they read them.
+//! Conversions between Unix times and the time formats of the API.
 
 use jiff::{Timestamp, fmt::rfc2822::DateTimePrinter};
 use strongroom_kit::Failure;
 
-/// What certificates without an end say (RFC 5280 §4.1.2.5); later than the library's last time.
+/// The `notAfter` of a certificate that never expires (RFC 5280 §4.1.2.5). It is later than the last time that `jiff` supports.
 const NO_EXPIRY_RFC3339: &str = "9999-12-31T23:59:59Z";
 const NO_EXPIRY_SECS: i64 = 253_402_300_799;
 
-/// Seconds since the Unix epoch of a time in RFC 3339. The error is Go's, as far as it can be told.
+/// Parses an RFC 3339 time to seconds since the Unix epoch. The error follows Go's wording as far as possible.
 pub(crate) fn parse_rfc3339(text: &str) -> Result<i64, Failure> {
     if text == NO_EXPIRY_RFC3339 {
         return Ok(NO_EXPIRY_SECS);
@@ -15,18 +15,19 @@ pub(crate) fn parse_rfc3339(text: &str) -> Result<i64, Failure> {
     let time = text.parse::<Timestamp>().map(Timestamp::as_second);
     time.map_err(|_| {
         Failure::BadRequest(format!(
-            "parsing time {text:?} as \"2006-01-02T15:04:05Z07:00\": expected a time in RFC 3339 format"
+            "parsing time {text:?} as \"2006-01-02T15:04:05Z07:00\": expected a time in RFC 3339 \
+             format"
         ))
     })
 }
 
-/// RFC 3339.
+/// Formats seconds since the Unix epoch in RFC 3339. A time out of range becomes [`NO_EXPIRY_RFC3339`].
 pub(crate) fn secs_to_rfc3339(seconds: i64) -> String {
     Timestamp::from_second(seconds)
         .map_or_else(|_| NO_EXPIRY_RFC3339.to_owned(), |time| time.to_string())
 }
 
-/// The form of HTTP headers (RFC 9110 §5.6.7).
+/// Formats seconds since the Unix epoch as an HTTP date (RFC 9110 §5.6.7).
 pub(crate) fn secs_to_http_date(seconds: i64) -> Option<String> {
     let time = Timestamp::from_second(seconds).ok()?;
     DateTimePrinter::new()
@@ -34,7 +35,7 @@ pub(crate) fn secs_to_http_date(seconds: i64) -> Option<String> {
         .ok()
 }
 
-/// RFC 3339 for milliseconds; 0 is no time.
+/// Formats milliseconds since the Unix epoch in RFC 3339. 0 means no time, and gives an empty string.
 pub(crate) fn ms_to_rfc3339(ms: u64) -> String {
     let time = i64::try_from(ms).map(Timestamp::from_millisecond);
     match time {
@@ -43,7 +44,7 @@ pub(crate) fn ms_to_rfc3339(ms: u64) -> String {
     }
 }
 
-/// Seconds since the Unix epoch, as a signed number.
+/// Converts milliseconds since the Unix epoch to signed seconds.
 pub(crate) fn ms_to_secs(ms: u64) -> i64 {
     i64::try_from(ms / 1000).unwrap_or(i64::MAX)
 }

@@ -1,4 +1,4 @@
-//! Indexes of records by the time at which tidy is concerned with them, and the backfill of records from before feature level 2.
+//! Indexes of records by the time at which tidy must examine them, and the backfill of records from before feature level 2.
 //!
 //! An entry is an empty value at `expiry/INDEX/A/B/C/D/NAME,TIME`. The time is in seconds since the Unix epoch, and the folders span 12 days,
 //! 68 minutes and 16 seconds. Stored names are encrypted and have no order, so the folders are what limits a search to what is due.
@@ -6,7 +6,7 @@
 //!
 //! Invariants
 //! - Entries are written from feature level 2 on, together with their record.
-//! - An entry only nominates a record: tidy decides by the record itself.
+//! - An entry only marks a record as a candidate: tidy decides by the record itself.
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Feature, StoredRecord, store::empty_value};
@@ -17,7 +17,7 @@ use crate::cpu_work;
 const FOLDER: &str = "expiry";
 /// The low bits of a time that each level of folders leaves out. Changing them loses the stored entries.
 const FORMAT_SHIFTS: [u32; 3] = [20, 12, 4];
-/// Records that one command of a backfill indexes.
+/// The number of records that one command of a backfill indexes.
 const BACKFILL_BATCH_SIZE: usize = 200;
 
 /// Whether the cluster's feature level allows the indexes.
@@ -65,7 +65,7 @@ impl TimeIndex {
     }
 }
 
-/// A walk through the entries that are due, oldest folder first. It lists each folder once.
+/// A cursor over the entries that are due, oldest folder first. It lists each folder once.
 pub(crate) struct TimeIndexCursor {
     cutoff: i64,
     /// Paths and depths of the folders that are still to be listed.
@@ -112,7 +112,7 @@ impl TimeIndexCursor {
     }
 }
 
-/// How far one kind of record from before feature level 2 is indexed.
+/// The stored progress of the backfill of one index.
 #[derive(Default, Serialize, Deserialize)]
 struct BackfillProgress {
     /// The last name that was indexed.
@@ -124,7 +124,7 @@ impl StoredRecord for BackfillProgress {
     const FOLDER: &str = "expiry-backfill";
 }
 
-/// One round of a backfill, which goes through names in their order and commits its progress in steps.
+/// One round of a backfill, which visits names in sorted order and commits its progress in steps.
 pub(crate) struct TimeIndexBackfill {
     index_name: &'static str,
     progress: BackfillProgress,
@@ -133,7 +133,7 @@ pub(crate) struct TimeIndexBackfill {
 }
 
 impl TimeIndexBackfill {
-    /// Continues the backfill of `kind` for up to `limit` records. `None`: it is complete.
+    /// Resumes the backfill of `index_name` for up to `limit` records. Returns `None` if it is complete.
     pub(crate) async fn resume(
         cx: Cx<'_>,
         index_name: &'static str,
@@ -144,7 +144,10 @@ impl TimeIndexBackfill {
             .get::<BackfillProgress>(index_name)
             .await?
             .unwrap_or_default();
-        Ok((!progress.is_complete).then_some(Self {
+        if progress.is_complete {
+            return Ok(None);
+        }
+        Ok(Some(Self {
             index_name,
             progress,
             indexed_count: 0,
@@ -152,7 +155,7 @@ impl TimeIndexBackfill {
         }))
     }
 
-    /// Marks the backfill of `kind` as complete.
+    /// Marks the backfill of `index_name` as complete.
     pub(crate) fn mark_complete(cx: Cx<'_>, index_name: &str) -> Result<(), Failure> {
         let progress = BackfillProgress {
             is_complete: true,
@@ -166,7 +169,7 @@ impl TimeIndexBackfill {
         &self.progress.after
     }
 
-    /// Notes that `name` is indexed. Returns `false` if that ends this round.
+    /// Records that `name` is indexed. Returns `false` if the round has reached its limit.
     pub(crate) async fn advance(&mut self, cx: Cx<'_>, name: &str) -> Result<bool, Failure> {
         cpu_work::yield_if_busy().await;
         name.clone_into(&mut self.progress.after);

@@ -1,6 +1,6 @@
-//! Certificates, requests and lists of revoked certificates: reading those of others, making our own.
+//! Parses and builds certificates, CSRs and CRLs.
 //!
-//! Invariant: nothing here decides what may be signed; that was done before ([`sans`](mod@crate::names), [`template`](crate::template)).
+//! Invariant: nothing here decides what may be signed. [`name_rules`](crate::name_rules) and [`template`](crate::template) do that beforehand.
 
 use strongroom_kit::{Failure, pem, random};
 use x509_parser::{
@@ -18,10 +18,10 @@ use crate::{
     keys::{self, PkiKeyType, PkiPrivateKey, PkiSignatureScheme},
 };
 
-/// Bytes of a serial number: 159 bits of them are random, which is as much as fits.
+/// Length of a serial number, in bytes. It has 159 random bits, which is the most that fit.
 const SERIAL_LEN: usize = 20;
 
-/// PEM.
+/// Encodes `der` as a PEM block.
 pub(crate) fn encode_pem(label: &str, der: &[u8]) -> String {
     pem::encode(label, der).to_string()
 }
@@ -29,22 +29,23 @@ pub(crate) fn encode_pem(label: &str, der: &[u8]) -> String {
 /// The first certificate in a PEM text.
 pub(crate) fn first_certificate_der(text: &str) -> Option<Vec<u8>> {
     let der = pem::certificates(text).ok()?.into_iter().next()?;
-    X509Certificate::from_der(&der)
-        .is_ok()
-        .then(|| der.to_vec())
+    if X509Certificate::from_der(&der).is_err() {
+        return None;
+    }
+    Some(der.to_vec())
 }
 
-/// A new serial number.
+/// Generates a random serial number.
 pub(crate) fn generate_serial() -> Result<Vec<u8>, Failure> {
     let mut serial = random::bytes(SERIAL_LEN)?.to_vec();
     if let Some(first) = serial.first_mut() {
-        // Positive, and not shorter.
+        // Clear the sign bit, and keep the first byte nonzero so that the encoding has its full length.
         *first = (*first & 0x7f).max(1);
     }
     Ok(serial)
 }
 
-/// `aa:bb:…`, as Vault writes bytes.
+/// Formats bytes as `aa:bb:…`, as Vault does.
 pub(crate) fn colon_hex(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len() * 3);
     for byte in bytes {
@@ -56,7 +57,7 @@ pub(crate) fn colon_hex(bytes: &[u8]) -> String {
     text
 }
 
-/// The certificate in `der`.
+/// Parses a DER-encoded certificate. Trailing bytes are rejected.
 pub(crate) fn parse_certificate(der: &[u8]) -> Result<X509Certificate<'_>, Failure> {
     match X509Certificate::from_der(der) {
         Ok(([], certificate)) => Ok(certificate),
@@ -84,12 +85,12 @@ pub(crate) fn check_subject_and_key(
 /// A certificate's serial number as Vault writes it.
 pub(crate) fn serial_number(certificate: &X509Certificate<'_>) -> String {
     let serial = certificate.raw_serial();
-    // A zero in front says that it is positive.
+    // A leading zero only marks the number as positive.
     let zeros = serial.iter().take_while(|byte| **byte == 0).count();
     colon_hex(serial.get(zeros..).unwrap_or_default())
 }
 
-/// The name of a certificate's key: what it says itself, or what everybody computes.
+/// The subject key identifier of a certificate: the one in its extension, or else the one computed from its key.
 pub(crate) fn subject_key_id(certificate: &X509Certificate<'_>) -> Vec<u8> {
     for extension in certificate.extensions() {
         if let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() {
@@ -136,18 +137,18 @@ pub(crate) fn is_signed_by(
         )
 }
 
-/// How many authorities may follow one: `None`: it is no authority.
+/// The path length constraint of a CA. `None`: the certificate is not a CA's. `Some(None)`: the CA has no limit.
 pub(crate) fn ca_path_length(certificate: &X509Certificate<'_>) -> Option<Option<u32>> {
     let constraints = certificate.basic_constraints().ok()??.value;
     constraints.ca.then_some(constraints.path_len_constraint)
 }
 
-/// The first value of a kind in a name.
+/// The first value of an attribute type in a name.
 pub(crate) fn first_attribute(name: &X509Name<'_>, attribute_oid: StaticOid) -> Option<String> {
     attribute_values(name, attribute_oid).into_iter().next()
 }
 
-/// All values of a kind in a name.
+/// All values of an attribute type in a name.
 pub(crate) fn attribute_values(name: &X509Name<'_>, attribute_oid: StaticOid) -> Vec<String> {
     name.iter_attributes()
         .filter(|attribute| keys::oid_equals(attribute.attr_type(), attribute_oid))
@@ -155,11 +156,11 @@ pub(crate) fn attribute_values(name: &X509Name<'_>, attribute_oid: StaticOid) ->
         .collect()
 }
 
-/// The value of an attribute in any string type of X.520; `None`: it is malformed, or no string.
+/// The value of an attribute in any string type of X.520. `None` if it is malformed or not a string.
 pub(crate) fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let bytes = attribute.as_slice();
     match attribute.attr_value().tag() {
-        // In practice Latin-1.
+        // In practice this is Latin-1.
         BerTag::TeletexString => Some(bytes.iter().copied().map(char::from).collect()),
         BerTag::BmpString => decode_code_points(bytes, 2),
         BerTag::UniversalString => decode_code_points(bytes, 4),
@@ -167,18 +168,21 @@ pub(crate) fn attribute_text(attribute: &AttributeTypeAndValue<'_>) -> Option<St
     }
 }
 
-/// Text of big-endian code points of `width` bytes each.
+/// Decodes big-endian code points of `width` bytes each.
 fn decode_code_points(bytes: &[u8], width: usize) -> Option<String> {
     let point = |bytes: &[u8]| {
+        if bytes.len() != width {
+            return None;
+        }
         let number = bytes
             .iter()
             .fold(0, |number, byte| (number << 8) | u32::from(*byte));
-        char::from_u32(number).filter(|_| bytes.len() == width)
+        char::from_u32(number)
     };
     bytes.chunks(width).map(point).collect()
 }
 
-/// Names in an extension of a certificate or a request. What others there are is left out.
+/// Collects the SANs in the extensions of a certificate or CSR. Name types that [`SubjectAltNames`] lacks are skipped.
 pub(crate) fn parse_sans<'a>(
     extensions: impl IntoIterator<Item = &'a ParsedExtension<'a>>,
 ) -> Result<SubjectAltNames, Failure> {
@@ -212,7 +216,7 @@ pub(crate) fn parse_sans<'a>(
     Ok(names)
 }
 
-/// A text inside `[0]`.
+/// Parses the value of an `otherName`: a `UTF8String` with the explicit tag `[0]`.
 fn parse_other_name_value(der: &[u8]) -> Option<String> {
     if !strongroom_kit::ber::lengths_fit(der) {
         return None;
@@ -229,13 +233,13 @@ fn ip_from_bytes(bytes: &[u8]) -> Option<std::net::IpAddr> {
     v4.or_else(|_| v6()).ok()
 }
 
-/// A request whose signature is right.
+/// A CSR whose signature has been verified.
 pub(crate) struct VerifiedCsr<'a> {
     request: X509CertificationRequest<'a>,
 }
 
 impl<'a> VerifiedCsr<'a> {
-    /// Of the DER in a PEM block. Errors are Vault's.
+    /// Parses a DER-encoded CSR and verifies its signature. The errors follow Vault's.
     pub(crate) fn parse_and_verify(der: &'a [u8]) -> Result<Self, Failure> {
         let Ok(([], request)) = X509CertificationRequest::from_der(der) else {
             return Err(Failure::bad_request(
@@ -250,6 +254,7 @@ impl<'a> VerifiedCsr<'a> {
                 "the key type of the CSR is not supported",
             ));
         }
+
         let is_signature_valid = keys::verify_csr_signature(
             &info.subject_pki,
             &csr.request.signature_algorithm,
@@ -287,7 +292,7 @@ impl<'a> VerifiedCsr<'a> {
         )
     }
 
-    /// The requested key usage, the first bit in the highest place.
+    /// The requested key usage, with bit 0 of RFC 5280 as the most significant. 0 if there is none.
     pub(crate) fn key_usage(&self) -> u16 {
         for extension in self.extensions() {
             if let ParsedExtension::KeyUsage(usage) = extension.parsed_extension() {
@@ -297,7 +302,7 @@ impl<'a> VerifiedCsr<'a> {
         0
     }
 
-    /// What it asks for.
+    /// The requested extensions.
     pub(crate) fn extensions(&self) -> &[X509Extension<'_>] {
         let info = &self.request.certification_request_info;
         for attribute in info.attributes() {
@@ -311,7 +316,7 @@ impl<'a> VerifiedCsr<'a> {
     }
 }
 
-/// An extension of others as one of ours; `None`: its identifier cannot be written.
+/// Converts a parsed extension for encoding. Returns `None` if its OID cannot be encoded.
 pub(crate) fn copy_extension(extension: &X509Extension<'_>) -> Option<DerExtension> {
     Some(DerExtension {
         oid: asn1::parse_oid(&extension.oid.to_id_string())?,
@@ -320,12 +325,12 @@ pub(crate) fn copy_extension(extension: &X509Extension<'_>) -> Option<DerExtensi
     })
 }
 
-/// What a certificate will say.
+/// The contents of a certificate that is to be signed.
 pub(crate) struct TbsCertificate<'a> {
     pub(crate) serial: &'a [u8],
-    /// DER of the name.
+    /// The DER-encoded issuer name.
     pub(crate) issuer: &'a [u8],
-    /// DER of the name.
+    /// The DER-encoded subject name.
     pub(crate) subject: &'a [u8],
     /// Seconds since the Unix epoch.
     pub(crate) not_before: i64,
@@ -336,7 +341,7 @@ pub(crate) struct TbsCertificate<'a> {
 }
 
 impl TbsCertificate<'_> {
-    /// The certificate.
+    /// Signs the certificate and returns it in DER.
     pub(crate) async fn sign(
         &self,
         issuer_key: &PkiPrivateKey,
@@ -364,7 +369,7 @@ impl TbsCertificate<'_> {
     }
 }
 
-/// A request for a certificate.
+/// Builds and signs a CSR, and returns it in DER.
 pub(crate) async fn build_csr(
     subject: &[u8],
     extensions: &[DerExtension],
@@ -381,7 +386,7 @@ pub(crate) async fn build_csr(
     key.sign_tbs(scheme, tbs).await
 }
 
-/// A revoked certificate in a list.
+/// An entry of a CRL.
 pub(crate) struct RevokedCertificateEntry {
     pub(crate) serial: Vec<u8>,
     /// Seconds since the Unix epoch.
@@ -390,7 +395,7 @@ pub(crate) struct RevokedCertificateEntry {
 }
 
 impl RevokedCertificateEntry {
-    /// Its entry in a CRL.
+    /// Encodes the entry.
     pub(crate) fn to_der(&self) -> Vec<u8> {
         sequence(|der| {
             der.next().write_bigint_bytes(&self.serial, true);
@@ -405,7 +410,7 @@ impl RevokedCertificateEntry {
 
 /// A CRL without its entries.
 pub(crate) struct CrlHeader {
-    /// DER of the name.
+    /// The DER-encoded issuer name.
     pub(crate) issuer: Vec<u8>,
     /// Seconds since the Unix epoch.
     pub(crate) this_update: i64,
@@ -414,7 +419,7 @@ pub(crate) struct CrlHeader {
 }
 
 impl CrlHeader {
-    /// What is signed. `entries` are results of [`RevokedCertificateEntry::to_der`], one after the other.
+    /// Encodes the `TBSCertList`. `entries` is the concatenated output of [`RevokedCertificateEntry::to_der`].
     pub(crate) fn tbs_der(&self, scheme: PkiSignatureScheme, entries: &[u8]) -> Vec<u8> {
         sequence(|der| {
             der.next().write_u8(1);
@@ -435,13 +440,13 @@ impl CrlHeader {
     }
 }
 
-/// Number of a list.
+/// An extension whose value is a CRL number: the CRL number itself, or the delta CRL indicator.
 pub(crate) fn crl_number_extension(id: StaticOid, critical: bool, number: u64) -> DerExtension {
     let value = yasna::construct_der(|der| der.write_u64(number));
     DerExtension::new(id, critical, value)
 }
 
-/// Whether the identifier is this one.
+/// Whether `id` equals `expected`.
 pub(crate) fn oid_equals(id: &ObjectIdentifier, expected: StaticOid) -> bool {
     id.components() == expected
 }

@@ -1,4 +1,4 @@
-//! Accounts: a key and contact addresses.
+//! ACME account endpoints: creation, updates, deactivation and key rollover (RFC 8555 §7.3).
 
 use serde::Deserialize;
 use serde_json::json;
@@ -45,13 +45,14 @@ fn account_response(
     Ok(response)
 }
 
-/// Longest list of contacts, and longest of them.
-const MAX_CONTACT_COUNT_AND_LEN: (usize, usize) = (10, 320);
+/// Maximum number of contact URLs of an account.
+const MAX_CONTACTS: usize = 10;
+/// Maximum length of a contact URL, in bytes.
+const MAX_CONTACT_LEN: usize = 320;
 
 fn check_contact(contact: &[String]) -> Result<(), AcmeProblem> {
-    let (max_count, max_len) = MAX_CONTACT_COUNT_AND_LEN;
-    let is_mailto = |url: &String| url.starts_with("mailto:") && url.len() <= max_len;
-    if contact.len() <= max_count && contact.iter().all(is_mailto) {
+    let is_mailto = |url: &String| url.starts_with("mailto:") && url.len() <= MAX_CONTACT_LEN;
+    if contact.len() <= MAX_CONTACTS && contact.iter().all(is_mailto) {
         return Ok(());
     }
     Err(AcmeProblem::new(
@@ -60,7 +61,7 @@ fn check_contact(contact: &[String]) -> Result<(), AcmeProblem> {
     ))
 }
 
-/// `acme/new-account`.
+/// Handles `acme/new-account`.
 pub(crate) async fn new_account(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
     finish_response(cx, find_or_create_account(cx, &jws).await).await
 }
@@ -69,6 +70,7 @@ async fn find_or_create_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     let (request, key) = authenticate_by_jwk(cx, jws).await?;
     let directory = &request.directory;
     let payload: AcmeAccountPayload = request.parse_payload()?;
+
     if let Some(id) = account_id_for_key(cx, &key).await? {
         let account = cx.store.get_or_not_found::<AcmeAccountRecord>(&id).await?;
         account.check_directory(directory)?;
@@ -81,6 +83,7 @@ async fn find_or_create_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         )
         .into());
     }
+
     let contact = payload.contact.unwrap_or_default();
     check_contact(&contact)?;
     let eab = match &payload.external_account_binding {
@@ -92,6 +95,7 @@ async fn find_or_create_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         }
     };
     let (eab, eab_created_ms) = eab.unzip();
+
     let id = random::uuid().map_err(Failure::from)?;
     let key_path = thumbprint_hex(&key)?;
     let account = AcmeAccountRecord {
@@ -104,6 +108,7 @@ async fn find_or_create_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         eab_created_ms: if_feature_level_2(cx, eab_created_ms).flatten(),
         revoked_ms: None,
     };
+
     cx.store.put(&id, &account)?;
     tidy_index::ACCOUNTS.add(cx, &id, account.changed_at_secs());
     let account_key = AcmeAccountKeyIndex {
@@ -113,7 +118,7 @@ async fn find_or_create_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     account_response(directory, 201, &id, &account)
 }
 
-/// Takes the binding that a request shows, which is good once. Returns its ID and its creation time.
+/// Verifies an external account binding and deletes its single-use key. Returns the key's ID and its creation time in milliseconds.
 async fn consume_eab_key(
     cx: Cx<'_>,
     directory: &AcmeDirectory,
@@ -122,6 +127,7 @@ async fn consume_eab_key(
 ) -> Result<(String, u64), AcmeError> {
     let unauthorized =
         |detail: &str| AcmeError::from(AcmeProblem::new(AcmeProblemType::Unauthorized, detail));
+
     let header = eab_jws.unverified_header()?;
     let id = header
         .kid
@@ -131,7 +137,8 @@ async fn consume_eab_key(
             "the external account binding must use HS256 and the URL of this request",
         ));
     }
-    // An id is a UUID: nothing else is looked for.
+
+    // The ID comes from the client. Only the characters of a UUID may reach a storage path.
     let is_uuid = id
         .bytes()
         .all(|byte| byte.is_ascii_hexdigit() || byte == b'-')
@@ -144,6 +151,7 @@ async fn consume_eab_key(
     let binding = binding.ok_or_else(|| {
         unauthorized("the external account binding key does not exist or was already used")
     })?;
+
     let secret = super::jws::decode_base64url(binding.key.reveal())?;
     let bound_key: AcmeJwk = serde_json::from_slice(&eab_jws.verify_hmac(&secret)?)
         .map_err(|_| unauthorized("the payload of the external account binding is not a JWK"))?;
@@ -157,11 +165,12 @@ async fn consume_eab_key(
             "the binding was created for a different ACME directory",
         ));
     }
+
     cx.store.remove::<AcmeEabKey>(&id);
     Ok((id, binding.created_ms))
 }
 
-/// `acme/account/{kid}`.
+/// Handles `acme/account/{kid}`.
 pub(crate) async fn update_account(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
     finish_response(cx, try_update_account(cx, &jws).await).await
 }
@@ -175,6 +184,7 @@ async fn try_update_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         )
         .into());
     }
+
     let payload: AcmeAccountPayload = request.parse_payload()?;
     let mut is_changed = false;
     if let Some(contact) = payload.contact {
@@ -193,13 +203,14 @@ async fn try_update_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
             return Err(AcmeProblem::new(AcmeProblemType::Malformed, detail).into());
         }
     }
+
     if is_changed {
         cx.store.put(&id, &account)?;
     }
     account_response(&request.directory, 200, &id, &account)
 }
 
-/// `acme/key-change` (RFC 8555 §7.3.5).
+/// Handles `acme/key-change` (RFC 8555 §7.3.5).
 pub(crate) async fn change_account_key(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
     finish_response(cx, try_change_account_key(cx, &jws).await).await
 }
@@ -215,6 +226,8 @@ async fn try_change_account_key(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     let (request, id, mut account) = authenticate_by_account(cx, jws).await?;
     let malformed =
         |detail: &str| AcmeError::from(AcmeProblem::new(AcmeProblemType::Malformed, detail));
+
+    // The payload is a second JWS, signed with the new key.
     let inner: AcmeJws = request.parse_payload()?;
     let header = inner.unverified_header()?;
     let new_key = header
@@ -228,6 +241,7 @@ async fn try_change_account_key(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     let payload = inner.verify(&header.alg, &new_key)?.unwrap_or_default();
     let payload: AcmeKeyChangePayload = serde_json::from_slice(&payload)
         .map_err(|_| malformed("the payload of the inner JWS could not be parsed"))?;
+
     let is_same_account = payload.account.rsplit('/').next() == Some(id.as_str());
     if !is_same_account || payload.old_key.thumbprint()? != account.key.thumbprint()? {
         return Err(malformed(
@@ -237,6 +251,7 @@ async fn try_change_account_key(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     if account_id_for_key(cx, &new_key).await?.is_some() {
         return Err(malformed("the new key is already used by another account"));
     }
+
     cx.store
         .remove::<AcmeAccountKeyIndex>(&thumbprint_hex(&account.key)?);
     let account_key = AcmeAccountKeyIndex {

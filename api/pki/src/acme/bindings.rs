@@ -8,12 +8,12 @@ use strongroom_kit::{Cx, Data, Failure, NamePath, Response, Secret, StoredRecord
 use super::jws::encode_base64url;
 use crate::time;
 
-/// A key by which somebody can make one account.
+/// A single-use HMAC key that allows a client to create one account.
 #[derive(Serialize, Deserialize)]
 pub(super) struct AcmeEabKey {
-    /// Base64url.
+    /// The HMAC key, base64url-encoded.
     pub(super) key: Secret,
-    /// As `roles/web/acme/directory`.
+    /// The only directory in which the key is valid, such as `roles/web/acme/directory`.
     pub(super) directory: String,
     /// Milliseconds since the Unix epoch.
     pub(super) created_ms: u64,
@@ -39,7 +39,7 @@ pub(crate) struct AcmeEabKeyResponse {
     key_type: &'static str,
 }
 
-/// Makes one for the directory in whose path it is asked for.
+/// Generates a binding key for the directory in the request path.
 pub(crate) async fn create_eab_key(
     cx: Cx<'_>,
     (): (),
@@ -62,7 +62,7 @@ pub(crate) async fn create_eab_key(
     }))
 }
 
-/// Lists those that nobody has used.
+/// Lists the unused binding keys.
 pub(crate) async fn list_eab_keys(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let keys = cx.store.names_page::<AcmeEabKey>("", &cx.page()?).await?;
     if keys.is_empty() {
@@ -82,7 +82,7 @@ pub(crate) async fn list_eab_keys(cx: Cx<'_>, (): ()) -> Result<Response, Failur
     Response::from_data(&json!({ "keys": keys, "key_info": key_info }))
 }
 
-/// Removes one.
+/// Deletes an unused binding key.
 pub(crate) async fn delete_eab_key(
     cx: Cx<'_>,
     NamePath { name }: NamePath,

@@ -29,16 +29,16 @@ use super::{
     targets::{ChallengeTargetPolicy, LocalNetworkPolicy},
 };
 
-/// For one connection, or one TLS handshake.
+/// Timeout of one connection attempt or one TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Addresses of a name that are tried.
+/// Maximum number of addresses that are tried for one name.
 const MAX_ADDRESSES: usize = 4;
-/// Bytes of a web server's answer that are read.
+/// Maximum size of an HTTP response body.
 const MAX_BODY_BYTES: usize = 4096;
-/// Times that a web server may send us elsewhere.
+/// Maximum number of HTTP redirects that are followed.
 const MAX_REDIRECTS: usize = 5;
 
-/// Refuses what is no network.
+/// Rejects an entry that is neither a CIDR range nor an IP address.
 pub(super) fn check_ip_ranges(ranges: &[String]) -> Result<(), Failure> {
     match ranges
         .iter()
@@ -51,12 +51,14 @@ pub(super) fn check_ip_ranges(ranges: &[String]) -> Result<(), Failure> {
     }
 }
 
-/// How machines are found and reached.
+/// Resolves names and fetches challenge responses, from permitted addresses only.
 pub(super) struct AcmeChallengeClient {
     resolver: Option<SocketAddr>,
     target_policy: ChallengeTargetPolicy,
-    /// For HTTP, and for HTTPS and TLS.
-    pub(super) ports: (u16, u16),
+    /// Always 80, except in tests.
+    pub(super) http_port: u16,
+    /// For HTTPS and TLS-ALPN. Always 443, except in tests.
+    pub(super) tls_port: u16,
 }
 
 impl AcmeChallengeClient {
@@ -64,7 +66,8 @@ impl AcmeChallengeClient {
         Self {
             resolver: config.dns_resolver.parse().ok(),
             target_policy: ChallengeTargetPolicy::new(config, local_policy),
-            ports: (80, 443),
+            http_port: 80,
+            tls_port: 443,
         }
     }
 
@@ -86,30 +89,37 @@ impl AcmeChallengeClient {
             }
         }
         let detail = format!(
-            "could not connect to port {port}: the host is unreachable, or its addresses are not permitted for challenges"
+            "could not connect to port {port}: the host is unreachable, or its addresses are not \
+             permitted for challenges"
         );
         Err(AcmeProblem::new(AcmeProblemType::Connection, detail))
     }
 
-    /// The beginning of what a web server has at `path`.
+    /// Fetches `path` from the host `name`, following redirects. Fails if the body exceeds [`MAX_BODY_BYTES`].
     pub(super) async fn fetch_http(&self, name: &str, path: &str) -> Result<Vec<u8>, AcmeProblem> {
-        // An address of version 6 stands in brackets.
+        // An IPv6 address needs brackets in a URL.
         let host = match name.parse::<IpAddr>() {
             Ok(IpAddr::V6(_)) => format!("[{name}]"),
             _ => name.to_owned(),
         };
         let mut uri = parse_http_url(&format!("http://{host}{path}"))?;
+
         for _ in 0..=MAX_REDIRECTS {
             let is_tls = uri.scheme_str() == Some("https");
             let host = uri
                 .host()
                 .ok_or_else(|| incorrect_response("the redirect URL has no host"))?;
-            let port = if is_tls { self.ports.1 } else { self.ports.0 };
+            let port = if is_tls {
+                self.tls_port
+            } else {
+                self.http_port
+            };
             if uri.port_u16().is_some_and(|url_port| url_port != port) {
                 return Err(incorrect_response(
                     "redirects to a non-standard port are not allowed",
                 ));
             }
+
             let stream = self.connect(host, port).await?;
             let response = if is_tls {
                 http_get(tls_handshake(stream, host, &[]).await?, &uri).await?
@@ -132,12 +142,12 @@ impl AcmeChallengeClient {
         Err(incorrect_response("too many redirects"))
     }
 
-    /// The certificate that a server shows for RFC 8737.
+    /// Returns the certificate that the host presents for the `acme-tls/1` protocol (RFC 8737).
     pub(super) async fn fetch_tls_alpn_certificate(
         &self,
         name: &str,
     ) -> Result<Vec<u8>, AcmeProblem> {
-        let stream = self.connect(name, self.ports.1).await?;
+        let stream = self.connect(name, self.tls_port).await?;
         let stream = tls_handshake(stream, name, &[b"acme-tls/1"]).await?;
         let (_, session) = stream.get_ref();
         if session.alpn_protocol() != Some(b"acme-tls/1") {
@@ -153,7 +163,7 @@ impl AcmeChallengeClient {
         }
     }
 
-    /// All texts of a name in DNS.
+    /// Returns all TXT records of `name`.
     pub(super) async fn lookup_txt(&self, name: &str) -> Result<Vec<Vec<u8>>, AcmeProblem> {
         dns::lookup_txt(self.resolver, name).await
     }
@@ -168,9 +178,9 @@ fn tls_problem(detail: &str) -> AcmeProblem {
 }
 
 fn parse_http_url(url: &str) -> Result<Uri, AcmeProblem> {
-    let uri = url.parse::<Uri>();
-    let uri =
-        uri.map_err(|_| incorrect_response("the challenge URL or a redirect URL is invalid"))?;
+    let uri = url
+        .parse::<Uri>()
+        .map_err(|_| incorrect_response("the challenge URL or a redirect URL is invalid"))?;
     match uri.scheme_str() {
         Some("http" | "https") => Ok(uri),
         _ => Err(incorrect_response("redirects must use http or https")),
@@ -195,8 +205,9 @@ async fn http_get(
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(invalid_response)?;
-    // Ends with `sender`.
+    // The connection task exits when `sender` is dropped.
     let connection = tokio::spawn(connection);
+
     let path = uri.path_and_query().map_or("/", |path| path.as_str());
     let host = uri.authority().map_or("", |authority| authority.as_str());
     let http_request = Request::get(path)
@@ -209,11 +220,14 @@ async fn http_get(
         .send_request(http_request)
         .await
         .map_err(invalid_response)?;
-    let location = response.headers().get(header::LOCATION);
-    let location = location
+
+    let location = response
+        .headers()
+        .get(header::LOCATION)
         .and_then(|location| location.to_str().ok())
         .map(str::to_owned);
-    let (status, body) = (response.status(), response.into_body());
+    let status = response.status();
+    let body = response.into_body();
     let result = match location {
         Some(location) if status.is_redirection() => Ok(ChallengeHttpResponse::Redirect(location)),
         _ if status != StatusCode::OK => Err(incorrect_response(&format!(
@@ -235,15 +249,17 @@ async fn tls_handshake(
     name: &str,
     protocols: &[&[u8]],
 ) -> Result<TlsStream<TcpStream>, AcmeProblem> {
-    // The host has no trusted certificate yet. That it has the key of the one that it presents is still verified.
-    let config = ServerVerifier::new(ServerVerificationMode::None, Vec::new())
-        .and_then(|verifier| client_config(Arc::new(verifier), None));
-    let mut config = config.map_err(|error| tls_problem(&error.to_string()))?;
+    // The host has no trusted certificate yet. The handshake still verifies that it holds the key of the certificate that it presents.
+    let mut config = ServerVerifier::new(ServerVerificationMode::None, Vec::new())
+        .and_then(|verifier| client_config(Arc::new(verifier), None))
+        .map_err(|error| tls_problem(&error.to_string()))?;
     config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
-    let name = ServerName::try_from(name.trim_matches(['[', ']']).to_owned());
-    let name = name.map_err(|_| tls_problem("the identifier is not a valid TLS server name"))?;
+
+    let server_name = ServerName::try_from(name.trim_matches(['[', ']']).to_owned())
+        .map_err(|_| tls_problem("the identifier is not a valid TLS server name"))?;
     let connector = TlsConnector::from(Arc::new(config));
-    let connected = timeout(CONNECT_TIMEOUT, connector.connect(name, stream)).await;
-    let connected = connected.map_err(|_| tls_problem("the TLS handshake timed out"))?;
-    connected.map_err(|error| tls_problem(&format!("the TLS handshake failed: {error}")))
+    timeout(CONNECT_TIMEOUT, connector.connect(server_name, stream))
+        .await
+        .map_err(|_| tls_problem("the TLS handshake timed out"))?
+        .map_err(|error| tls_problem(&format!("the TLS handshake failed: {error}")))
 }

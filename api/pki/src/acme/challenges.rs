@@ -30,20 +30,20 @@ use crate::{
     x509,
 };
 
-/// Attempts that run at once in this process.
+/// Limits the validation attempts that run concurrently in this process.
 static RUNNING_VALIDATIONS: Semaphore = Semaphore::const_new(64);
-/// Attempts that run or wait.
+/// Limits the validation attempts that are running or waiting to run.
 pub(super) static VALIDATION_QUEUE: Semaphore =
     Semaphore::const_new(VALIDATION_QUEUE_SIZE as usize);
 pub(super) const VALIDATION_QUEUE_SIZE: u32 = 512;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-/// From the first failed attempt. About as long as Vault retries.
+/// How long a challenge can be retried after its first failed attempt. Vault retries for about as long.
 const RETRY_WINDOW_MS: u64 = 60_000;
-/// Seconds between polls that clients are asked for.
+/// Value of `Retry-After`: how many seconds a client should wait between polls.
 const RETRY_AFTER_SECS: &str = "3";
 
-/// `acme/challenge/{auth_id}/{challenge_type}`.
+/// Handles `acme/challenge/{auth_id}/{challenge_type}`.
 pub(crate) async fn respond_to_challenge(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
     finish_response(cx, try_respond_to_challenge(cx, &jws).await).await
 }
@@ -54,6 +54,8 @@ async fn try_respond_to_challenge(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     let id = id_in_path(cx);
     let challenge_type = cx.request.path.rsplit('/').next().unwrap_or_default();
     let (authorization_path, mut authorization) = load_authorization(cx, &account_id, id).await?;
+
+    // A request with a payload starts the validation. A POST-as-GET request only polls.
     let is_pending = authorization.is_pending(cx);
     let challenge = find_challenge(&mut authorization, challenge_type)?;
     if request.payload.is_some() && is_pending && challenge.validated_ms == 0 {
@@ -68,6 +70,7 @@ async fn try_respond_to_challenge(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         &mut authorization,
     )
     .await?;
+
     let body = find_challenge(&mut authorization, challenge_type)?.to_json(directory, id);
     let mut response = json_response(200, &body)?;
     let authorization_url = directory.url(&format!("authorization/{id}"));
@@ -86,7 +89,7 @@ pub(super) fn with_retry_after(mut response: Response, is_processing: bool) -> R
     response
 }
 
-/// Makes one attempt for each `processing` challenge of the authorization stored at `place`, until one decides it.
+/// Makes one attempt for each `processing` challenge, until one becomes valid or invalid. Stores any change at `authorization_path`.
 pub(super) async fn validate_challenges(
     cx: Cx<'_>,
     directory: &AcmeDirectory,
@@ -97,7 +100,9 @@ pub(super) async fn validate_challenges(
     if !authorization.is_processing(cx) {
         return Ok(());
     }
-    let (thumbprint, now_ms) = (account.key.thumbprint()?, cx.request.now_ms);
+
+    let thumbprint = account.key.thumbprint()?;
+    let now_ms = cx.request.now_ms;
     let mut is_changed = false;
     let challenges = authorization.challenges.iter_mut();
     for challenge in challenges.filter(|challenge| challenge.is_processing()) {
@@ -111,6 +116,7 @@ pub(super) async fn validate_challenges(
         let Some(result) = expected.try_validate(&challenge.kind, &client).await else {
             break;
         };
+
         let error = result.err().map(|problem| problem.to_json());
         let has_failed_before = challenge.error.is_some();
         let is_past_retry_window = now_ms.saturating_sub(challenge.validated_ms) >= RETRY_WINDOW_MS;
@@ -119,6 +125,7 @@ pub(super) async fn validate_challenges(
             Some(_) if has_failed_before && is_past_retry_window => "invalid",
             Some(_) => "pending",
         };
+
         is_changed |= challenge.error != error;
         challenge.error = error;
         if status != "pending" || !has_failed_before {
@@ -131,6 +138,7 @@ pub(super) async fn validate_challenges(
             break;
         }
     }
+
     if is_changed {
         cx.store.put(authorization_path, &*authorization)?;
     }
@@ -147,6 +155,7 @@ pub(super) async fn validate_order(
     if order.serial.is_some() {
         return Ok(false);
     }
+
     let deadline = Instant::now() + ATTEMPT_TIMEOUT;
     for id in &order.authorizations {
         let (authorization_path, mut authorization) =
@@ -161,7 +170,7 @@ pub(super) async fn validate_order(
             )
             .await?;
         }
-        // The order cannot become ready before this one is valid.
+        // The order cannot become ready before this authorization is valid.
         if authorization.is_processing(cx) {
             return Ok(true);
         }
@@ -169,16 +178,16 @@ pub(super) async fn validate_order(
     Ok(false)
 }
 
-/// What must be found.
+/// The values from which the expected response to a challenge is computed.
 struct ExpectedChallengeResponse<'a> {
     identifier: &'a str,
     token: &'a str,
-    /// Of the account's key.
+    /// JWK thumbprint of the account key.
     thumbprint: &'a str,
 }
 
 impl ExpectedChallengeResponse<'_> {
-    /// `None`: too many are running, so none was made.
+    /// Makes one validation attempt. Returns `None` without an attempt if the queue is full or waiting in it times out.
     async fn try_validate(
         &self,
         challenge_type: &str,
@@ -203,7 +212,7 @@ impl ExpectedChallengeResponse<'_> {
         Some(result.unwrap_or_else(timed_out))
     }
 
-    /// What only who has the account's key can say.
+    /// The key authorization (RFC 8555 §8.1), which binds the token to the account key.
     fn key_authorization(&self) -> String {
         [self.token, ".", self.thumbprint].concat()
     }
@@ -232,6 +241,7 @@ impl ExpectedChallengeResponse<'_> {
                 hash.as_ref(),
             ),
         };
+
         if is_match {
             return Ok(());
         }
@@ -242,7 +252,7 @@ impl ExpectedChallengeResponse<'_> {
     }
 }
 
-/// Whether a certificate is for this name alone, and holds this hash.
+/// Whether `name` is the certificate's only SAN, and its critical `acmeIdentifier` extension holds `hash` (RFC 8737).
 fn is_valid_tls_alpn_certificate(der: &[u8], name: &str, hash: &[u8]) -> bool {
     let Ok(certificate) = x509::parse_certificate(der) else {
         return false;
@@ -313,7 +323,7 @@ mod tests {
                 let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
                 let mut reach =
                     AcmeChallengeClient::new(&AcmeConfig::default(), LocalNetworkPolicy::Allowed);
-                reach.ports.1 = listener.local_addr().unwrap().port();
+                reach.tls_port = listener.local_addr().unwrap().port();
                 let serve = async {
                     let (stream, _) = listener.accept().await.unwrap();
                     TlsAcceptor::from(Arc::new(config)).accept(stream).await

@@ -10,13 +10,13 @@ use super::{
 };
 use crate::{authorities::PkiRegistry, role::PkiRole, settings::PkiClusterConfig};
 
-/// Reads them.
+/// Reads the ACME settings.
 pub(crate) async fn read_config(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let config = cx.store.get::<AcmeConfig>("").await?;
     config.unwrap_or_default().to_response()
 }
 
-/// Changes them.
+/// Validates and stores the ACME settings that the request changes.
 pub(crate) async fn update_config(
     cx: Cx<'_>,
     change: PartialUpdate<AcmeConfig>,
@@ -24,6 +24,7 @@ pub(crate) async fn update_config(
     let old = cx.store.get::<AcmeConfig>("").await?.unwrap_or_default();
     let old_max_ttl = old.max_ttl;
     let mut config = change.apply_to(Some(old))?;
+
     let is_max_ttl_zero = config.max_ttl.0 == 0;
     config.max_ttl = Seconds(config.max_ttl.or(old_max_ttl.0));
     let has_custom_max_ttl = !is_default_max_ttl(&config.max_ttl);
@@ -36,6 +37,7 @@ pub(crate) async fn update_config(
             "eab_policy must be not-required, new-account-required or always-required",
         ));
     }
+
     let policy = config.default_directory_policy.as_str();
     let default_role = policy.strip_prefix("role:").filter(|name| !name.is_empty());
     if default_role.is_none() && !matches!(policy, "sign-verbatim" | "forbid") {
@@ -51,6 +53,7 @@ pub(crate) async fn update_config(
             )));
         }
     }
+
     let sets_roles =
         change.has_field("allowed_roles") || change.has_field("default_directory_policy");
     if sets_roles && default_role.is_some_and(|name| !config.allows_role(name)) {
@@ -58,6 +61,7 @@ pub(crate) async fn update_config(
             "default directory policy {policy} was not specified in allowed_roles"
         )));
     }
+
     if change.has_field("allowed_issuers") {
         let registry = PkiRegistry::load(cx).await?;
         for name in config.allowed_issuers.iter().filter(|name| *name != "*") {
@@ -68,15 +72,18 @@ pub(crate) async fn update_config(
             })?;
         }
     }
+
     if !config.dns_resolver.is_empty()
         && config.dns_resolver.parse::<std::net::SocketAddr>().is_err()
     {
         return Err(Failure::bad_request_multierror(
-            "failed to parse DNS resolver address: it must be an IP address and a port, such as 192.0.2.1:53",
+            "failed to parse DNS resolver address: it must be an IP address and a port, such as \
+             192.0.2.1:53",
         ));
     }
     challenge_client::check_ip_ranges(&config.challenge_excluded_ip_ranges)?;
     challenge_client::check_ip_ranges(&config.challenge_permitted_ip_ranges)?;
+
     if config.enabled {
         let cluster = cx
             .store
@@ -90,6 +97,7 @@ pub(crate) async fn update_config(
         }
         ensure_nonce_key(cx).await?;
     }
+
     LocalNetworkPolicy::restrict_if_new(cx).await?;
     cx.store.put("", &config)?;
     let response = config.to_response()?;

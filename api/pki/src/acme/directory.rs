@@ -8,16 +8,16 @@ use super::{
 };
 use crate::settings::PkiClusterConfig;
 
-/// What stands before `acme/` in the request's path, and behind it.
+/// Splits the request path into the parts before and after `acme/`.
 pub(super) fn split_request_path(cx: Cx<'_>) -> (&str, &str) {
     let path = cx.request.path;
-    // The last one: a role may have this name too.
+    // Search from the end, because a role may also be named `acme`.
     let offset = path.rfind("acme/").unwrap_or_default();
     let (prefix, subpath) = path.split_at_checked(offset).unwrap_or_default();
     (prefix, subpath.trim_start_matches("acme/"))
 }
 
-/// The name behind `word`, and what follows it.
+/// Splits a path of the form `{prefix}{name}/{rest}` into `name` and `rest`. Any other path is returned unchanged, with `None`.
 fn take_named_segment<'p>(path: &'p str, prefix: &str) -> (Option<String>, &'p str) {
     let parts = path
         .strip_prefix(prefix)
@@ -25,10 +25,10 @@ fn take_named_segment<'p>(path: &'p str, prefix: &str) -> (Option<String>, &'p s
     parts.map_or((None, path), |(name, rest)| (Some(name.to_owned()), rest))
 }
 
-/// Where a request came in.
+/// The ACME directory that a request was sent to.
 #[derive(Clone, Debug)]
 pub(super) struct AcmeDirectory {
-    /// Address of `acme/`, with the slash.
+    /// External URL of `acme/`, with the trailing slash.
     pub(super) base_url: String,
     /// The directory's path inside the mount, such as `roles/web/acme/`.
     pub(super) path: String,
@@ -38,7 +38,7 @@ pub(super) struct AcmeDirectory {
 }
 
 impl AcmeDirectory {
-    /// 404 unless ACME is enabled.
+    /// Finds the directory in the request path, and checks that its role and issuer are allowed. Fails with 404 unless ACME is enabled.
     pub(super) async fn from_request(cx: Cx<'_>) -> Result<Self, AcmeError> {
         let config = cx.store.get::<AcmeConfig>("").await?.unwrap_or_default();
         let cluster = cx
@@ -49,6 +49,7 @@ impl AcmeDirectory {
         if !config.enabled || cluster.path.is_empty() {
             return Err(Failure::NotFound.into());
         }
+
         let (prefix, _) = split_request_path(cx);
         let (issuer, rest) = take_named_segment(prefix, "issuer/");
         let (role, _) = take_named_segment(rest, "roles/");
@@ -59,6 +60,7 @@ impl AcmeDirectory {
             role,
             config,
         };
+
         if let Some(role) = &directory.role {
             directory.check_role(role)?;
         }
@@ -89,7 +91,7 @@ impl AcmeDirectory {
     }
 }
 
-/// The id in the request's path: `order/ID/…`.
+/// The ID in a request path such as `order/ID/…`.
 pub(super) fn id_in_path(cx: Cx<'_>) -> &str {
     let (_, subpath) = split_request_path(cx);
     subpath.split('/').nth(1).unwrap_or_default()

@@ -17,9 +17,9 @@ use tokio::{net::lookup_host, time::timeout};
 
 use super::problem::{AcmeProblem, AcmeProblemType};
 
-/// For one query to the name servers. It is repeated once.
+/// Timeout of one query to the name servers. A query is retried once.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// For the other address family, once one has addresses.
+/// How long to wait for the other address family after the first has returned addresses.
 const RESOLUTION_DELAY: Duration = Duration::from_millis(500);
 
 /// The addresses of `name`. A failure for one address family does not discard the other's.
@@ -28,11 +28,12 @@ pub(super) async fn lookup_addresses(
     name: &str,
 ) -> Result<Vec<IpAddr>, AcmeProblem> {
     if server.is_none() {
-        // The system's resolver also knows `/etc/hosts`.
+        // The system resolver also reads `/etc/hosts`.
         let resolved = lookup_host((name, 0)).await;
         let resolved = resolved.map_err(|error| dns_problem(name, &error))?;
         return Ok(resolved.map(|address| address.ip()).collect());
     }
+
     let [mut v4, mut v6] = [RecordType::A, RecordType::AAAA]
         .map(|record_type| Box::pin(lookup_records(server, name, record_type)));
     let (first, second) = tokio::select! {
@@ -52,6 +53,7 @@ pub(super) async fn lookup_addresses(
             resolved.ok_or(problem)?
         }
     };
+
     let mut addresses: Vec<_> = resolved.iter().filter_map(RData::ip_addr).collect();
     addresses.sort_by_key(IpAddr::is_ipv6);
     if addresses.is_empty() {
@@ -60,7 +62,7 @@ pub(super) async fn lookup_addresses(
     Ok(addresses)
 }
 
-/// The TXT records of `name`, at least one.
+/// Returns the TXT records of `name`. Fails if there is none.
 pub(super) async fn lookup_txt(
     server: Option<SocketAddr>,
     name: &str,
@@ -77,7 +79,7 @@ pub(super) async fn lookup_txt(
     Ok(txt_records)
 }
 
-/// Empty only if a name server says that there is none.
+/// Returns the records of one type. The result is empty only if a name server reports that there are none.
 async fn lookup_records(
     server: Option<SocketAddr>,
     name: &str,

@@ -30,9 +30,10 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     keys.map(|key| header(key).to_string().into_bytes()).into()
 }
 
-/// A request opens only with the algorithm that signed it, and to its own payload.
+/// Checks that a request verifies only with the algorithm that signed it, and yields its own payload.
 pub(crate) fn check(input: &[u8]) -> bool {
-    let (protected, payload) = (encode_base64url(input), encode_base64url("{}"));
+    let protected = encode_base64url(input);
+    let payload = encode_base64url("{}");
     let signature =
         encode_base64url(signing_key().sign(format!("{protected}.{payload}").as_bytes()));
     let jws = json!({ "protected": protected, "payload": payload, "signature": signature });

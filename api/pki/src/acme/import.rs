@@ -16,17 +16,17 @@ use crate::import::serial_and_expiry;
 
 /// An ACME account of the other server. Times are milliseconds since the Unix epoch.
 pub struct AcmeAccount {
-    /// Its public key, as a JWK in JSON.
+    /// The account's public key, as a JWK in JSON.
     pub key: Vec<u8>,
     /// `valid`, `deactivated` or `revoked`.
     pub status: String,
     /// Contact URLs.
     pub contact: Vec<String>,
-    /// As `roles/web/acme/`.
+    /// Path of the account's directory, such as `roles/web/acme/`.
     pub directory: String,
-    /// When it was created.
+    /// Creation time of the account.
     pub created_ms: u64,
-    /// When it was revoked.
+    /// Revocation time, if the account is revoked.
     pub revoked_ms: Option<u64>,
     /// The ID and the creation time of its external account binding.
     pub binding: Option<(String, u64)>,
@@ -55,6 +55,7 @@ pub async fn acme_settings(cx: Cx<'_>, config_fields: &RequestFields) -> Result<
             "its dns_resolver is not an IP address and a port",
         ));
     }
+
     challenge_client::check_ip_ranges(&config.challenge_excluded_ip_ranges)?;
     challenge_client::check_ip_ranges(&config.challenge_permitted_ip_ranges)?;
     ensure_nonce_key(cx).await?;
@@ -78,6 +79,7 @@ pub fn acme_account(cx: Cx<'_>, id: &str, imported: AcmeAccount) -> Result<(), F
         eab_created_ms,
         revoked_ms: imported.revoked_ms,
     };
+
     cx.store.put(id, &account)?;
     tidy_index::ACCOUNTS.add(cx, id, account.changed_at_secs());
     if let Some(not_after) = imported.last_expiry {
@@ -87,7 +89,7 @@ pub fn acme_account(cx: Cx<'_>, id: &str, imported: AcmeAccount) -> Result<(), F
     cx.store.put(&key_path, &AcmeAccountKeyIndex { account })
 }
 
-/// Lets `account` revoke a certificate, which is in DER. Returns when that expires, in seconds since the Unix epoch.
+/// Records that `account_id` owns a DER-encoded certificate, and so may revoke it. Returns the certificate's expiry, in seconds since the Unix epoch.
 pub fn acme_certificate(cx: Cx<'_>, account_id: &str, der: &[u8]) -> Result<i64, Failure> {
     let (serial, not_after) = serial_and_expiry(der)?;
     let account_id = account_id.to_owned();

@@ -1,10 +1,10 @@
-//! Requests signed by JSON Web Signature (RFC 7515), as ACME has them, and the keys they are signed by.
+//! The JSON Web Signatures (RFC 7515) of ACME requests, and the public keys that verify them.
 
 use aws_lc_rs::{
     digest::{SHA256, digest},
     hmac,
     rsa::PublicKeyComponents,
-    signature::{self as s, UnparsedPublicKey, VerificationAlgorithm},
+    signature::{self, UnparsedPublicKey, VerificationAlgorithm},
 };
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use schemars::JsonSchema;
@@ -26,7 +26,7 @@ pub(crate) struct AcmeJws {
     signature: String,
 }
 
-/// What is signed besides.
+/// The protected header of a JWS.
 #[derive(Deserialize)]
 pub(super) struct AcmeJwsHeader {
     pub(super) alg: String,
@@ -67,7 +67,7 @@ pub(super) fn encode_base64url(bytes: impl AsRef<[u8]>) -> String {
 }
 
 impl AcmeJws {
-    /// The header, not yet to be believed.
+    /// Parses the protected header. It is untrusted until the signature has been verified.
     pub(super) fn unverified_header(&self) -> Result<AcmeJwsHeader, AcmeProblem> {
         if self.protected.is_empty() {
             return Err(AcmeProblem::new(
@@ -87,7 +87,7 @@ impl AcmeJws {
         [self.protected.as_bytes(), b".", self.payload.as_bytes()].concat()
     }
 
-    /// Checks the signature, and returns what is said. `None`: nothing, it only asks.
+    /// Verifies the signature and returns the payload. `None`: the payload is empty, as in a POST-as-GET request.
     pub(super) fn verify(
         &self,
         algorithm: &str,
@@ -107,7 +107,7 @@ impl AcmeJws {
         Ok(Some(payload).filter(|payload| !payload.is_empty()))
     }
 
-    /// The same for one that is signed by a secret.
+    /// Verifies the HS256 MAC of an external account binding and returns the payload.
     pub(super) fn verify_hmac(&self, secret: &[u8]) -> Result<Vec<u8>, AcmeProblem> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
         hmac::verify(
@@ -126,7 +126,7 @@ impl AcmeJws {
 }
 
 impl AcmeJwk {
-    /// What is hashed to name it (RFC 7638): the necessary fields in the order of their names.
+    /// The input of the thumbprint (RFC 7638): the required members, in lexicographic order.
     fn canonical_json(&self) -> Result<String, AcmeProblem> {
         let text = |text: &String| Value::from(text.as_str()).to_string();
         let Self {
@@ -156,7 +156,7 @@ impl AcmeJwk {
         }
     }
 
-    /// Its name.
+    /// The base64url-encoded SHA-256 thumbprint that identifies the key (RFC 7638).
     pub(super) fn thumbprint(&self) -> Result<String, AcmeProblem> {
         Ok(encode_base64url(digest(
             &SHA256,
@@ -176,25 +176,29 @@ impl AcmeJwk {
                 e: decode_base64url(&self.e)?,
             };
             let verification = match algorithm {
-                "RS256" => &s::RSA_PKCS1_2048_8192_SHA256,
-                "RS384" => &s::RSA_PKCS1_2048_8192_SHA384,
-                "RS512" => &s::RSA_PKCS1_2048_8192_SHA512,
+                "RS256" => &signature::RSA_PKCS1_2048_8192_SHA256,
+                "RS384" => &signature::RSA_PKCS1_2048_8192_SHA384,
+                "RS512" => &signature::RSA_PKCS1_2048_8192_SHA512,
                 _ => return Err(bad_signature_algorithm()),
             };
             return Ok(key.verify(verification, message, signature).is_ok());
         }
+
         let (verification, coordinate_len): (&'static dyn VerificationAlgorithm, _) =
             match (self.crv.as_str(), algorithm) {
-                ("P-256", "ES256") => (&s::ECDSA_P256_SHA256_FIXED, 32),
-                ("P-384", "ES384") => (&s::ECDSA_P384_SHA384_FIXED, 48),
-                ("P-521", "ES512") => (&s::ECDSA_P521_SHA512_FIXED, 66),
-                ("Ed25519", "EdDSA") => (&s::ED25519, 32),
+                ("P-256", "ES256") => (&signature::ECDSA_P256_SHA256_FIXED, 32),
+                ("P-384", "ES384") => (&signature::ECDSA_P384_SHA384_FIXED, 48),
+                ("P-521", "ES512") => (&signature::ECDSA_P521_SHA512_FIXED, 66),
+                ("Ed25519", "EdDSA") => (&signature::ED25519, 32),
                 _ => return Err(bad_signature_algorithm()),
             };
-        let (x, y) = (decode_base64url(&self.x)?, decode_base64url(&self.y)?);
+
+        let x = decode_base64url(&self.x)?;
+        let y = decode_base64url(&self.y)?;
         let key = if self.kty == "OKP" {
             x
         } else if x.len() == coordinate_len && y.len() == coordinate_len {
+            // The prefix 4 marks an uncompressed point.
             [vec![4], x, y].concat()
         } else {
             return Err(AcmeProblem::new(
@@ -207,7 +211,7 @@ impl AcmeJwk {
             .is_ok())
     }
 
-    /// Whether it is the same as the key in a certificate.
+    /// Whether this is the same public key as `spki`, from a certificate or a CSR.
     pub(super) fn matches_spki(&self, spki: &SubjectPublicKeyInfo<'_>) -> bool {
         let key_bytes: &[u8] = &spki.subject_public_key.data;
         let compare = || {
@@ -224,11 +228,10 @@ impl AcmeJwk {
                 };
                 return Some(spki_point == point);
             }
+
             let (_, rsa_key) = RSAPublicKey::from_der(key_bytes).ok()?;
-            let (n, e) = (
-                decode_base64url(&self.n).ok()?,
-                decode_base64url(&self.e).ok()?,
-            );
+            let n = decode_base64url(&self.n).ok()?;
+            let e = decode_base64url(&self.e).ok()?;
             Some(
                 strip_leading_zeros(rsa_key.modulus) == strip_leading_zeros(&n)
                     && strip_leading_zeros(rsa_key.exponent) == strip_leading_zeros(&e),
@@ -238,7 +241,7 @@ impl AcmeJwk {
     }
 }
 
-/// A number without zeros in front.
+/// Removes the leading zero bytes of a big-endian integer.
 fn strip_leading_zeros(number: &[u8]) -> &[u8] {
     let zeros = number.iter().take_while(|byte| **byte == 0).count();
     number.get(zeros..).unwrap_or_default()
@@ -247,7 +250,8 @@ fn strip_leading_zeros(number: &[u8]) -> &[u8] {
 fn bad_signature_algorithm() -> AcmeProblem {
     AcmeProblem::new(
         AcmeProblemType::BadSignatureAlgorithm,
-        "unsupported signature algorithm for this key: use RS256, RS384, RS512, ES256, ES384, ES512 or EdDSA",
+        "unsupported signature algorithm for this key: use RS256, RS384, RS512, ES256, ES384, \
+         ES512 or EdDSA",
     )
 }
 

@@ -119,6 +119,7 @@ pub(super) async fn read_account(
     AcmeAccountPath { keyid }: AcmeAccountPath,
 ) -> Result<Data<AcmeAccountResponse>, Failure> {
     let account = load_account(cx, &keyid).await?;
+
     let mut orders = Vec::new();
     for order_id in cx.store.names::<AcmeOrder>(&keyid).await? {
         let Some(order) = cx

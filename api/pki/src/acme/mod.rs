@@ -1,23 +1,25 @@
-//! ACME (RFC 8555): programs get certificates by proving that they control a name.
+//! ACME (RFC 8555): clients obtain certificates by proving that they control a name.
 //!
 //! | file | |
 //! |---|---|
-//! | `problem.rs`, `jws.rs` | errors; signed requests, keys of accounts |
-//! | `settings.rs`, `records.rs` | what an operator allows; stored accounts, orders and authorizations |
-//! | `directory.rs`, `request.rs` | what every request has in common: its directory; nonce, account, answer |
+//! | `problem.rs`, `jws.rs` | ACME errors; signed requests and account keys |
+//! | `settings.rs`, `records.rs` | the stored settings; stored accounts, orders and authorizations |
+//! | `directory.rs`, `request.rs` | the directory of a request; nonces, authentication and common response headers |
 //! | `config.rs`, `bindings.rs` | the endpoints for the settings; external account binding |
 //! | `accounts.rs`, `orders.rs` | accounts; orders, authorizations, certificates |
-//! | `challenges.rs`, `reach.rs`, `dns.rs` | the proof; reaching the machine that gives it; DNS lookups |
-//! | `management.rs`, `tidy.rs`, `schedule.rs` | accounts as operators see them; removing expired orders and unused accounts; finding them |
+//! | `challenges.rs`, `challenge_client.rs` | challenge validation; its HTTP and TLS client |
+//! | `targets.rs`, `dns.rs` | the addresses that validation may connect to; DNS lookups |
+//! | `management.rs` | the operator's endpoints for accounts |
+//! | `tidy.rs`, `tidy_index.rs` | removing expired orders and unused accounts; the indexes that find them |
 //! | `import.rs` | settings, accounts and bindings of another server |
 //!
-//! A directory is at `acme/`, and one for each role and issuer below their paths. A binding and an account are valid in one directory only,
+//! There is a directory at `acme/`, and one below the path of each role and issuer. A binding and an account are valid in one directory only,
 //! except accounts that were created at feature level 1, which cannot record theirs.
 //!
 //! Invariants
-//! - Nothing here needs a token: every request is signed by an account's key, or by the key of the certificate that it is about.
-//! - A nonce is good once, on whatever node it comes in; giving one out writes nothing.
-//! - An order's certificate holds the names that were proved, and no other.
+//! - ACME clients need no token: every request is signed with an account key, or with the key of the certificate that it concerns.
+//! - A nonce is accepted once, whichever node receives it. Issuing a nonce writes nothing.
+//! - An order's certificate contains the validated names and no others.
 
 mod accounts;
 mod bindings;
@@ -47,30 +49,110 @@ use strongroom_kit::{Cx, Endpoint, Feature, Placement, delete, list, list_record
 use self::{records::AcmeAccountRecord, settings::AcmeConfig};
 pub(crate) use self::{request::remove_expired_nonces, tidy::AcmeTidyRun};
 
-/// The endpoints of a directory. All but the first are left out of the documentation: they are the same.
+/// The endpoints of the directory at `$prefix`. Only those of the default directory are documented, because the others are identical.
 macro_rules! directory {
-    ($at:literal) => {{
+    ($prefix:literal) => {{
         let rows = [
-            read (concat!($at, "acme/directory"),      request::read_directory,     "Returns the ACME directory").unauthenticated(),
-            read (concat!($at, "acme/new-nonce"),      request::new_nonce,     "Returns a nonce for the next ACME request").unauthenticated().accepts_head(),
-            write(concat!($at, "acme/new-account"),    accounts::new_account,         "Creates an ACME account, or looks one up by its key").unauthenticated(),
-            write(concat!($at, "acme/account/{kid}"),  accounts::update_account,       "Reads, updates or deactivates an ACME account").unauthenticated(),
-            write(concat!($at, "acme/key-change"),     accounts::change_account_key,   "Replaces the key of an ACME account").unauthenticated(),
-            write(concat!($at, "acme/new-order"),      orders::new_order,           "Creates an ACME order for a certificate").unauthenticated(),
-            write(concat!($at, "acme/orders"),         orders::list_orders,           "Lists the orders of an ACME account").unauthenticated(),
-            write(concat!($at, "acme/order/{order_id}"),          orders::read_order,        "Reads an ACME order").unauthenticated().runs_on(Placement::Leader),
-            write(concat!($at, "acme/order/{order_id}/finalize"), orders::finalize_order,    "Finalizes an ACME order with a CSR").unauthenticated(),
-            write(concat!($at, "acme/order/{order_id}/cert"),     orders::download_certificate, "Downloads the certificate chain of an ACME order").unauthenticated(),
-            write(concat!($at, "acme/authorization/{auth_id}"),   orders::update_authorization, "Reads or deactivates an ACME authorization").unauthenticated().runs_on(Placement::Leader),
-            write(concat!($at, "acme/challenge/{auth_id}/{challenge_type}"), challenges::respond_to_challenge, "Starts or polls the validation of an ACME challenge").unauthenticated().runs_on(Placement::Leader),
-            write(concat!($at, "acme/revoke-cert"),    orders::revoke_certificate,         "Revokes a certificate through ACME").unauthenticated().runs_on(Placement::Leader),
-            write(concat!($at, "acme/new-eab"),        bindings::create_eab_key,  "Generates an external account binding (EAB) key for one ACME account"),
+            read(
+                concat!($prefix, "acme/directory"),
+                request::read_directory,
+                "Returns the ACME directory",
+            )
+            .unauthenticated(),
+            read(
+                concat!($prefix, "acme/new-nonce"),
+                request::new_nonce,
+                "Returns a nonce for the next ACME request",
+            )
+            .unauthenticated()
+            .accepts_head(),
+            write(
+                concat!($prefix, "acme/new-account"),
+                accounts::new_account,
+                "Creates an ACME account, or looks one up by its key",
+            )
+            .unauthenticated(),
+            write(
+                concat!($prefix, "acme/account/{kid}"),
+                accounts::update_account,
+                "Reads, updates or deactivates an ACME account",
+            )
+            .unauthenticated(),
+            write(
+                concat!($prefix, "acme/key-change"),
+                accounts::change_account_key,
+                "Replaces the key of an ACME account",
+            )
+            .unauthenticated(),
+            write(
+                concat!($prefix, "acme/new-order"),
+                orders::new_order,
+                "Creates an ACME order for a certificate",
+            )
+            .unauthenticated(),
+            write(
+                concat!($prefix, "acme/orders"),
+                orders::list_orders,
+                "Lists the orders of an ACME account",
+            )
+            .unauthenticated(),
+            write(
+                concat!($prefix, "acme/order/{order_id}"),
+                orders::read_order,
+                "Reads an ACME order",
+            )
+            .unauthenticated()
+            .runs_on(Placement::Leader),
+            write(
+                concat!($prefix, "acme/order/{order_id}/finalize"),
+                orders::finalize_order,
+                "Finalizes an ACME order with a CSR",
+            )
+            .unauthenticated(),
+            write(
+                concat!($prefix, "acme/order/{order_id}/cert"),
+                orders::download_certificate,
+                "Downloads the certificate chain of an ACME order",
+            )
+            .unauthenticated(),
+            write(
+                concat!($prefix, "acme/authorization/{auth_id}"),
+                orders::update_authorization,
+                "Reads or deactivates an ACME authorization",
+            )
+            .unauthenticated()
+            .runs_on(Placement::Leader),
+            write(
+                concat!($prefix, "acme/challenge/{auth_id}/{challenge_type}"),
+                challenges::respond_to_challenge,
+                "Starts or polls the validation of an ACME challenge",
+            )
+            .unauthenticated()
+            .runs_on(Placement::Leader),
+            write(
+                concat!($prefix, "acme/revoke-cert"),
+                orders::revoke_certificate,
+                "Revokes a certificate through ACME",
+            )
+            .unauthenticated()
+            .runs_on(Placement::Leader),
+            write(
+                concat!($prefix, "acme/new-eab"),
+                bindings::create_eab_key,
+                "Generates an external account binding (EAB) key for one ACME account",
+            ),
         ];
-        rows.map(|row| if $at.is_empty() { row } else { row.undocumented() })
+        rows.map(|row| {
+            if $prefix.is_empty() {
+                row
+            } else {
+                row.undocumented()
+            }
+        })
     }};
 }
 
-/// All of them.
+/// All ACME endpoints: the operator's, and those of each kind of directory.
 #[rustfmt::skip]
 pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
     let operator_rows = [
@@ -89,7 +171,7 @@ pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
         .chain(directory!("issuer/{issuer_ref}/roles/{name}/"))
 }
 
-/// Seconds since the Unix epoch.
+/// The time of the request, in seconds since the Unix epoch.
 fn now_secs(cx: Cx<'_>) -> i64 {
     crate::time::ms_to_secs(cx.request.now_ms)
 }

@@ -1,4 +1,4 @@
-//! Orders, what must be proved for them, and the certificates that come of them.
+//! ACME orders and their authorizations, and the issuance and revocation of their certificates.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -35,22 +35,24 @@ use crate::{
     x509::{self, VerifiedCsr},
 };
 
-/// Seconds for which names can be proved and the certificate fetched.
+/// How long a client has to complete the challenges of an order and fetch its certificate.
 const ORDER_TTL_SECS: i64 = 24 * 3600;
-/// Names in an order.
+/// Maximum number of identifiers in an order.
 const MAX_IDENTIFIERS: usize = 100;
 
-/// The role that decides in a directory.
+/// The role that applies in a directory, with the restrictions of the ACME settings.
 async fn effective_role(cx: Cx<'_>, directory: &AcmeDirectory) -> Result<PkiRole, AcmeError> {
     let policy = directory.config.default_directory_policy.as_str();
     let name = match (&directory.role, policy) {
         (Some(name), _) => Some(name.as_str()),
         (None, "forbid") => {
-            let detail = "the default directory is not allowed by default_directory_policy: use the directory of a role";
+            let detail = "the default directory is not allowed by default_directory_policy: use \
+                the directory of a role";
             return Err(AcmeProblem::new(AcmeProblemType::Unauthorized, detail).into());
         }
         (None, policy) => policy.strip_prefix("role:"),
     };
+
     let mut role = match name {
         Some(name) => {
             directory.check_role(name)?;
@@ -67,6 +69,7 @@ async fn effective_role(cx: Cx<'_>, directory: &AcmeDirectory) -> Result<PkiRole
             ..PkiRole::unrestricted()
         },
     };
+
     if !directory.config.allow_role_ext_key_usage {
         role.server_flag = true;
         role.client_flag = false;
@@ -75,6 +78,7 @@ async fn effective_role(cx: Cx<'_>, directory: &AcmeDirectory) -> Result<PkiRole
         role.ext_key_usage.clear();
         role.ext_key_usage_oids.clear();
     }
+
     let role_max_ttl = role.max_ttl.or(cx.request.mount.max_lease_ttl);
     role.max_ttl = Seconds(role_max_ttl.min(directory.config.max_ttl.0));
     role.ttl = Seconds(
@@ -82,11 +86,13 @@ async fn effective_role(cx: Cx<'_>, directory: &AcmeDirectory) -> Result<PkiRole
             .or(cx.request.mount.default_lease_ttl)
             .min(role.max_ttl.0),
     );
+
     role.require_cn = false;
     role.use_csr_common_name = true;
     role.use_csr_sans = true;
-    // Else it could be neither fetched nor revoked.
+    // A certificate that is not stored could be neither fetched nor revoked.
     role.no_store = false;
+
     if let Some(issuer) = &directory.issuer {
         role.issuer_ref.clone_from(issuer);
     } else if role.issuer_ref.is_empty() {
@@ -139,7 +145,9 @@ async fn order_response(
         "authorizations": authorizations.collect::<Vec<_>>(),
         "finalize": format!("{url}/finalize"),
     });
-    if let (Some(_), Value::Object(fields)) = (&order.serial, &mut body) {
+    if order.serial.is_some()
+        && let Value::Object(fields) = &mut body
+    {
         fields.insert("certificate".to_owned(), format!("{url}/cert").into());
     }
     let mut response = json_response(http_status, &body)?;
@@ -147,7 +155,7 @@ async fn order_response(
     Ok(response)
 }
 
-/// `acme/new-order`.
+/// Handles `acme/new-order`.
 pub(crate) async fn new_order(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
     finish_response(cx, try_new_order(cx, &jws).await).await
 }
@@ -173,11 +181,13 @@ async fn try_new_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         let detail = format!("an order must have 1 to {MAX_IDENTIFIERS} identifiers");
         return Err(AcmeProblem::new(AcmeProblemType::Malformed, detail).into());
     }
+
     let role = effective_role(cx, directory).await?;
     for identifier in &mut payload.identifiers {
         identifier.value = identifier.value.to_ascii_lowercase();
         identifier.validate(&role)?;
     }
+
     let expires = now_secs(cx) + ORDER_TTL_SECS;
     let mut authorizations = Vec::new();
     for identifier in &payload.identifiers {
@@ -187,6 +197,7 @@ async fn try_new_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
             .put(&account_item_path(&account_id, &id), &authorization)?;
         authorizations.push(id);
     }
+
     let order = AcmeOrder {
         identifiers: payload.identifiers,
         authorizations,
@@ -233,6 +244,7 @@ impl AcmeIdentifier {
                 ));
             }
         }
+
         rules.check_alt_names(&names, "the API").map_err(|detail| {
             AcmeProblem::new(AcmeProblemType::RejectedIdentifier, detail.to_string())
         })
@@ -248,6 +260,7 @@ impl AcmeIdentifier {
             (_, true) => &["dns-01"],
             (_, false) => &["http-01", "dns-01", "tls-alpn-01"],
         };
+
         let mut challenges = Vec::new();
         for challenge_type in challenge_types {
             challenges.push(AcmeChallenge {
@@ -258,6 +271,7 @@ impl AcmeIdentifier {
                 error: None,
             });
         }
+
         Ok(AcmeAuthorization {
             identifier: Self {
                 kind: self.kind.clone(),
@@ -286,7 +300,7 @@ async fn load_order_in_path(
     Ok((id, order))
 }
 
-/// `acme/order/{order_id}`.
+/// Handles `acme/order/{order_id}`.
 pub(crate) async fn read_order(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
     finish_response(cx, try_read_order(cx, &jws).await).await
 }
@@ -301,7 +315,7 @@ async fn try_read_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     Ok(challenges::with_retry_after(response, is_processing))
 }
 
-/// `acme/orders`.
+/// Handles `acme/orders`.
 pub(crate) async fn list_orders(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
     finish_response(cx, try_list_orders(cx, &jws).await).await
 }
@@ -315,7 +329,7 @@ async fn try_list_orders(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     json_response(200, &json!({ "orders": orders.collect::<Vec<_>>() }))
 }
 
-/// `acme/authorization/{auth_id}`.
+/// Handles `acme/authorization/{auth_id}`.
 pub(crate) async fn update_authorization(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
     finish_response(cx, try_update_authorization(cx, &jws).await).await
 }
@@ -335,6 +349,7 @@ async fn try_update_authorization(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         authorization.status = payload.status;
         cx.store.put(&authorization_path, &authorization)?;
     }
+
     let directory = &request.directory;
     challenges::validate_challenges(
         cx,
@@ -344,6 +359,7 @@ async fn try_update_authorization(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         &mut authorization,
     )
     .await?;
+
     let challenges = authorization.challenges.iter();
     let challenges = challenges.map(|challenge| challenge.to_json(directory, id));
     let mut body = json!({
@@ -352,7 +368,9 @@ async fn try_update_authorization(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         "expires": time::secs_to_rfc3339(authorization.expires),
         "challenges": challenges.collect::<Vec<_>>(),
     });
-    if let (true, Value::Object(fields)) = (authorization.wildcard, &mut body) {
+    if authorization.wildcard
+        && let Value::Object(fields) = &mut body
+    {
         fields.insert("wildcard".to_owned(), true.into());
     }
     let is_processing = authorization.is_processing(cx);
@@ -362,7 +380,7 @@ async fn try_update_authorization(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     ))
 }
 
-/// `acme/order/{order_id}/finalize`.
+/// Handles `acme/order/{order_id}/finalize`.
 pub(crate) async fn finalize_order(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
     finish_response(cx, try_finalize_order(cx, &jws).await).await
 }
@@ -381,6 +399,7 @@ async fn try_finalize_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         let detail = format!("the order is {status}, not ready");
         return Err(AcmeProblem::new(AcmeProblemType::OrderNotReady, detail).into());
     }
+
     let payload: AcmeFinalizePayload = request.parse_payload()?;
     let der = decode_base64url(&payload.csr)?;
     let bad_csr = |detail: &Failure| {
@@ -400,26 +419,28 @@ async fn try_finalize_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     order
         .check_csr_names(&csr)
         .map_err(|detail| bad_csr(&detail))?;
-    // RFC 8555 §11.1.
+    // RFC 8555 §11.1 forbids a certificate for the account key.
     if account_record.key.matches_spki(csr.public_key()) {
         let detail = "the certificate's public key must not be the account key";
         return Err(AcmeProblem::new(AcmeProblemType::BadCsr, detail).into());
     }
+
     let role = effective_role(cx, directory).await?;
     check_csr_key(&role, &csr).map_err(to_acme_error)?;
     let signer = SigningIssuer::load(cx, &role.issuer_ref, "issuing-certificates").await?;
     let issuer = x509::parse_certificate(&signer.certificate_der)?;
-    // What it would outlive is a question for the operator, not for a program.
+    // Truncate instead of failing: an issuer that expires too soon is a problem for the operator, not for the ACME client.
     let behavior = LeafNotAfterBehavior::Truncate;
-    let payload = RequestedCertificateFields::default();
-    let template =
-        CertificateTemplate::build(cx, &role, &payload, Some(&csr), Some(&issuer), behavior);
-    let mut template = template.map_err(to_acme_error)?;
+    let no_fields = RequestedCertificateFields::default();
+    let mut template =
+        CertificateTemplate::build(cx, &role, &no_fields, Some(&csr), Some(&issuer), behavior)
+            .map_err(to_acme_error)?;
     // A role's `not_after` overrides its TTLs.
     let max_not_after = now_secs(cx).saturating_add_unsigned(directory.config.max_ttl.0);
     template.not_after = template.not_after.min(max_not_after);
     order.not_after = if_feature_level_2(cx, template.not_after);
     let not_after = template.not_after;
+
     let draft = CertificateDraft {
         role: &role,
         signer: &signer,
@@ -429,6 +450,7 @@ async fn try_finalize_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         subject_override: None,
     };
     let (serial, _) = draft.sign_and_store(cx).await?;
+
     let owner = AcmeCertificateOwner {
         account: account_id.clone(),
     };
@@ -441,7 +463,7 @@ async fn try_finalize_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
 }
 
 impl AcmeOrder {
-    /// A request for a certificate holds the names of the order, all of them and no other.
+    /// Checks that the CSR contains exactly the identifiers of the order.
     fn check_csr_names(&self, csr: &VerifiedCsr<'_>) -> Result<(), Failure> {
         let names = csr.sans()?;
         if !names.emails.is_empty() || !names.uris.is_empty() || !names.other_names.is_empty() {
@@ -449,6 +471,7 @@ impl AcmeOrder {
                 "the CSR may only contain DNS and IP SANs",
             ));
         }
+
         let typed = |kind: &str, value: String| (kind.to_owned(), value);
         let common_name =
             x509::first_attribute(csr.subject(), asn1::COMMON_NAME).filter(|name| !name.is_empty());
@@ -462,8 +485,10 @@ impl AcmeOrder {
             .map(|name| typed("dns", name.to_ascii_lowercase()));
         let ips = names.ips.iter().map(|ip| typed("ip", ip.to_string()));
         let mut requested: Vec<_> = dns.chain(ips).chain(common_name).collect();
-        let ordered = self.identifiers.iter();
-        let mut ordered: Vec<_> = ordered
+
+        let mut ordered: Vec<_> = self
+            .identifiers
+            .iter()
             .map(
                 |identifier| match identifier.value.parse::<std::net::IpAddr>() {
                     Ok(ip) => typed(&identifier.kind, ip.to_string()),
@@ -471,6 +496,7 @@ impl AcmeOrder {
                 },
             )
             .collect();
+
         for names in [&mut requested, &mut ordered] {
             names.sort_unstable();
             names.dedup();
@@ -484,7 +510,7 @@ impl AcmeOrder {
     }
 }
 
-/// `acme/order/{order_id}/cert`.
+/// Handles `acme/order/{order_id}/cert`.
 pub(crate) async fn download_certificate(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
     finish_response(cx, try_download_certificate(cx, &jws).await).await
 }
@@ -503,6 +529,7 @@ async fn try_download_certificate(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
             "the certificate has expired and is no longer stored",
         )
     })?;
+
     let mut pem_chain = x509::encode_pem("CERTIFICATE", &der);
     if let Some(issuer) = cx.store.get::<PkiIssuer>(&order.issuer).await? {
         pem_chain.push_str(&chain_pem(cx, &issuer).await?.concat());
@@ -515,7 +542,7 @@ async fn try_download_certificate(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     })
 }
 
-/// `acme/revoke-cert`.
+/// Handles `acme/revoke-cert`.
 pub(crate) async fn revoke_certificate(cx: Cx<'_>, jws: AcmeJws) -> Result<Response, Failure> {
     finish_response(cx, try_revoke_certificate(cx, &jws).await).await
 }
@@ -530,7 +557,8 @@ async fn try_revoke_certificate(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     let unauthorized = || {
         AcmeProblem::new(
             AcmeProblemType::Unauthorized,
-            "the request is not signed by the account that ordered the certificate, or by the certificate's key",
+            "the request is not signed by the account that ordered the certificate, or by the \
+             certificate's key",
         )
     };
     let der = if is_by_account {
@@ -550,8 +578,9 @@ async fn try_revoke_certificate(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         }
         der
     };
+
     let serial = serial_from_der(&der)?;
-    // What has the same number and is not the same was not made here.
+    // A certificate that has a stored serial number but different content was not issued by this mount.
     if cert_store::get(cx, &serial).await?.as_ref() != Some(&der) {
         return Err(AcmeProblem::new(AcmeProblemType::Malformed, "no such certificate").into());
     }
@@ -567,6 +596,7 @@ async fn try_revoke_certificate(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
         )
         .into());
     }
+
     revocation::revoke_and_commit(cx, &serial, &der).await?;
     Ok(Response {
         status: Some(200),

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use strongroom_kit::{Failure, Response};
 
-/// What can be wrong, under the names of RFC 8555 §6.7.
+/// The error types of RFC 8555 §6.7.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AcmeProblemType {
     AccountDoesNotExist,
@@ -49,7 +49,7 @@ impl AcmeProblemType {
     }
 }
 
-/// Why a request is refused, or a name was not proved.
+/// A problem document: why a request is rejected, or why a challenge failed.
 #[derive(Clone, Debug)]
 pub(super) struct AcmeProblem {
     pub(super) kind: AcmeProblemType,
@@ -69,11 +69,11 @@ impl AcmeProblem {
     }
 }
 
-/// How a handler ends that cannot do what was asked.
+/// The error of an ACME handler.
 pub(super) enum AcmeError {
-    /// The client hears of it.
+    /// Returned to the client as a problem document.
     Problem(AcmeProblem),
-    /// The machinery around decides.
+    /// Left to the API layer, except `BadRequest`, which becomes a `malformed` problem.
     Failure(Failure),
 }
 
@@ -89,5 +89,5 @@ impl From<Failure> for AcmeError {
     }
 }
 
-/// An answer, or why there is none.
+/// The result of an ACME handler.
 pub(super) type AcmeResult = Result<Response, AcmeError>;

@@ -12,30 +12,30 @@ use super::{
 };
 use crate::{cert_store, time, x509};
 
-/// An account.
+/// A stored ACME account.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct AcmeAccountRecord {
     pub(super) key: AcmeJwk,
     /// `valid`, `deactivated` or `revoked`.
     pub(super) status: String,
     pub(super) contact: Vec<String>,
-    /// Id of the binding that it was made by.
+    /// ID of the external account binding with which the account was created.
     pub(super) eab: Option<String>,
     /// Milliseconds since the Unix epoch.
     pub(super) created_ms: u64,
-    /// The only directory that it is valid in, as `roles/web/acme/`. `None`: it was created at feature level 1, and is valid in all.
+    /// The only directory in which the account is valid, such as `roles/web/acme/`. `None`: it was created at feature level 1, and is valid in all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) directory: Option<String>,
-    /// When its binding was created.
+    /// Creation time of the binding key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) eab_created_ms: Option<u64>,
-    /// When an operator revoked it.
+    /// When an operator revoked the account.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) revoked_ms: Option<u64>,
 }
 
 impl AcmeAccountRecord {
-    /// When it was revoked, or else created, in seconds since the Unix epoch.
+    /// When the account was revoked, or else created, in seconds since the Unix epoch.
     pub(super) fn changed_at_secs(&self) -> i64 {
         crate::time::ms_to_secs(self.revoked_ms.unwrap_or(self.created_ms))
     }
@@ -57,7 +57,7 @@ impl StoredRecord for AcmeAccountRecord {
     const FOLDER: &str = "acme/account";
 }
 
-/// Finds an account by its key.
+/// Maps the thumbprint of an account key to the account's ID.
 #[derive(Serialize, Deserialize)]
 pub(super) struct AcmeAccountKeyIndex {
     pub(super) account: String,
@@ -67,7 +67,7 @@ impl StoredRecord for AcmeAccountKeyIndex {
     const FOLDER: &str = "acme/key";
 }
 
-/// A name that is asked for.
+/// A DNS name or IP address in an order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct AcmeIdentifier {
     /// `dns` or `ip`.
@@ -79,13 +79,13 @@ pub(super) struct AcmeIdentifier {
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct AcmeOrder {
     pub(super) identifiers: Vec<AcmeIdentifier>,
-    /// Ids.
+    /// IDs of the order's authorizations.
     pub(super) authorizations: Vec<String>,
     /// Seconds since the Unix epoch.
     pub(super) expires: i64,
-    /// Of the certificate, once there is one.
+    /// Serial number of the certificate, once it is issued.
     pub(super) serial: Option<String>,
-    /// Id of who has signed it.
+    /// ID of the issuer that signed the certificate. Empty until then.
     pub(super) issuer: String,
     /// When the certificate expires. Not recorded at feature level 1: see [`AcmeOrder::certificate_expiry`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -93,7 +93,7 @@ pub(super) struct AcmeOrder {
 }
 
 impl AcmeOrder {
-    /// `None`: it has no certificate, or that has expired and was removed before its expiry was recorded.
+    /// When the order's certificate expires. `None`: there is no certificate, or it expired and was removed before its expiry was recorded.
     pub(super) async fn certificate_expiry(&self, cx: Cx<'_>) -> Result<Option<i64>, Failure> {
         match (self.not_after, &self.serial) {
             (None, Some(serial)) => stored_certificate_expiry(cx, serial).await,
@@ -106,11 +106,11 @@ impl StoredRecord for AcmeOrder {
     const FOLDER: &str = "acme/order";
 }
 
-/// What an account must prove of a name.
+/// The challenges by which an account can prove control of one identifier.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct AcmeAuthorization {
     pub(super) identifier: AcmeIdentifier,
-    /// Whether it is for all names below.
+    /// Whether the order asked for the wildcard name `*.{identifier}`.
     pub(super) wildcard: bool,
     /// `pending`, `valid`, `invalid` or `deactivated`.
     pub(super) status: String,
@@ -133,7 +133,7 @@ impl StoredRecord for AcmeAuthorization {
     const FOLDER: &str = "acme/authorization";
 }
 
-/// One way of proving it.
+/// One method of proving control of an identifier.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct AcmeChallenge {
     /// `http-01`, `dns-01` or `tls-alpn-01`.
@@ -141,12 +141,12 @@ pub(super) struct AcmeChallenge {
     pub(super) token: String,
     /// `pending`, `valid` or `invalid`. See also [`AcmeChallenge::is_processing`].
     pub(super) status: String,
-    /// When its validation ended or, until then, began, in milliseconds since the Unix epoch; 0: the client has not requested it.
+    /// When validation ended or, until then, when it began, in milliseconds since the Unix epoch. 0: the client has not requested validation.
     pub(super) validated_ms: u64,
     pub(super) error: Option<Value>,
 }
 
-/// Which account a certificate belongs to.
+/// The ID of the account that ordered a certificate, stored under the certificate's serial number.
 #[derive(Serialize, Deserialize)]
 pub(super) struct AcmeCertificateOwner {
     pub(super) account: String,
@@ -189,7 +189,7 @@ pub(super) fn account_item_path(account_id: &str, id: &str) -> String {
     [account_id, "/", id].concat()
 }
 
-/// An account's authorization, and its place.
+/// Loads an authorization of an account, and returns it with its record name.
 pub(super) async fn load_authorization(
     cx: Cx<'_>,
     account_id: &str,
@@ -215,7 +215,7 @@ pub(super) async fn stored_certificate_expiry(
     Ok(certificate.map(|certificate| certificate.validity().not_after.timestamp()))
 }
 
-/// The challenge of this kind.
+/// Returns the authorization's challenge of this type.
 pub(super) fn find_challenge<'a>(
     authorization: &'a mut AcmeAuthorization,
     challenge_type: &str,

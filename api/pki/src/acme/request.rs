@@ -1,4 +1,4 @@
-//! What all requests have in common: the nonce, who has signed, and how they are answered.
+//! What all ACME requests share: nonces, JWS authentication, and the common parts of responses.
 
 use aws_lc_rs::hmac;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -15,7 +15,7 @@ use super::{
     records::{AcmeAccountKeyIndex, AcmeAccountRecord},
 };
 
-/// The secret that nonces are made by.
+/// The HMAC key that authenticates nonces.
 #[derive(Serialize, Deserialize)]
 struct AcmeNonceKey {
     key: Secret,
@@ -26,13 +26,13 @@ impl StoredRecord for AcmeNonceKey {
     const WRAPPED: bool = true;
 }
 
-/// Seconds that a nonce is good for.
+/// How long a nonce is valid.
 const NONCE_TTL_SECS: u64 = 3600;
-/// Nonces that were used lie in folders by their time, of so many seconds each.
+/// Used nonces are stored in folders by issue time. Each folder spans this many seconds.
 const NONCE_BUCKET_SECS: u64 = 3600;
 const USED_NONCES_FOLDER: &str = "acme/used";
 
-/// Makes the secret, if there is none.
+/// Generates the nonce key if the mount has none.
 pub(super) async fn ensure_nonce_key(cx: Cx<'_>) -> Result<(), Failure> {
     if cx.store.get::<AcmeNonceKey>("").await?.is_none() {
         let key = encode_base64url(&*random::bytes(32)?).into();
@@ -50,7 +50,7 @@ async fn load_nonce_key(cx: Cx<'_>) -> Result<hmac::Key, Failure> {
     ))
 }
 
-/// Bytes of a nonce that stand for themselves: time and chance. As many of a MAC follow.
+/// Length of a nonce's prefix: the issue time and random bytes. A MAC of the same length follows it.
 const NONCE_PREFIX_LEN: usize = 16;
 
 async fn generate_nonce(cx: Cx<'_>) -> Result<String, Failure> {
@@ -61,7 +61,7 @@ async fn generate_nonce(cx: Cx<'_>) -> Result<String, Failure> {
     Ok(encode_base64url(nonce))
 }
 
-/// Takes a nonce: it was given out here, not long ago, and nobody has used it.
+/// Checks that this mount issued the nonce, and that it is neither expired nor used. Records it as used.
 async fn consume_nonce(cx: Cx<'_>, text: &str) -> Result<(), AcmeError> {
     let bad_nonce = || {
         AcmeProblem::new(
@@ -69,20 +69,23 @@ async fn consume_nonce(cx: Cx<'_>, text: &str) -> Result<(), AcmeError> {
             "the nonce is invalid, expired or already used",
         )
     };
+
     let nonce = decode_base64url(text).map_err(|_| bad_nonce())?;
     let (prefix, tag) = nonce
         .split_at_checked(NONCE_PREFIX_LEN)
         .ok_or_else(bad_nonce)?;
     let mac = hmac::sign(&load_nonce_key(cx).await?, prefix);
-    // Whoever guesses it byte by byte gains a nonce, which everybody gets for the asking.
+    // The comparison need not be constant-time: a timing attack would yield a nonce, which any client can request.
     if mac.as_ref().get(..NONCE_PREFIX_LEN) != Some(tag) {
         return Err(bad_nonce().into());
     }
+
     let issued_at = prefix.first_chunk::<8>().ok_or_else(bad_nonce)?;
     let issued_at = u64::from_be_bytes(*issued_at);
     if cx.now().saturating_sub(issued_at) > NONCE_TTL_SECS {
         return Err(bad_nonce().into());
     }
+
     let used_path = format!(
         "{USED_NONCES_FOLDER}/{}/{}",
         issued_at / NONCE_BUCKET_SECS,
@@ -97,7 +100,7 @@ async fn consume_nonce(cx: Cx<'_>, text: &str) -> Result<(), AcmeError> {
 
 /// Seconds for which a node whose clock is behind may still accept an expired nonce.
 const MAX_CLOCK_SKEW_SECS: u64 = 300;
-/// Nonces that one command removes.
+/// Maximum number of nonces that one command removes.
 const NONCE_REMOVAL_BATCH_SIZE: usize = 500;
 
 /// Removes the used nonces that have expired.
@@ -125,15 +128,15 @@ pub(crate) async fn remove_expired_nonces(cx: Cx<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A request that was signed rightly.
+/// A request whose signature, URL and nonce have been verified.
 pub(super) struct VerifiedAcmeRequest {
     pub(super) directory: AcmeDirectory,
-    /// What it says; `None`: it only asks.
+    /// `None` for a POST-as-GET request.
     pub(super) payload: Option<Vec<u8>>,
 }
 
 impl VerifiedAcmeRequest {
-    /// What it says, as a `T`.
+    /// Parses the payload as JSON. A missing payload is treated as `{}`.
     pub(super) fn parse_payload<T: DeserializeOwned>(&self) -> Result<T, AcmeProblem> {
         let payload = self.payload.as_deref().unwrap_or(b"{}");
         serde_json::from_slice(payload).map_err(|_| {
@@ -145,7 +148,7 @@ impl VerifiedAcmeRequest {
     }
 }
 
-/// A request by the owner of a key that it brings with it.
+/// Authenticates a request with the key in its `jwk` header, and returns that key.
 pub(super) async fn authenticate_by_jwk(
     cx: Cx<'_>,
     jws: &AcmeJws,
@@ -163,7 +166,7 @@ pub(super) async fn authenticate_by_jwk(
     Ok((VerifiedAcmeRequest { directory, payload }, key))
 }
 
-/// A request by an account.
+/// Authenticates a request with the key of the account in its `kid` header. Also returns the account's ID and record.
 pub(super) async fn authenticate_by_account(
     cx: Cx<'_>,
     jws: &AcmeJws,
@@ -180,8 +183,10 @@ pub(super) async fn authenticate_by_account(
     let account = cx.store.get::<AcmeAccountRecord>(id).await?;
     let account = account
         .ok_or_else(|| AcmeProblem::new(AcmeProblemType::AccountDoesNotExist, "no such account"))?;
+
     let payload = jws.verify(&header.alg, &account.key)?;
     check_url_and_nonce(cx, &directory, &header.url, &header.nonce).await?;
+
     account.check_directory(&directory)?;
     if account.status != "valid" {
         let detail = format!("the account is {}", account.status);
@@ -194,6 +199,7 @@ pub(super) async fn authenticate_by_account(
         )
         .into());
     }
+
     Ok((
         VerifiedAcmeRequest { directory, payload },
         id.to_owned(),
@@ -218,7 +224,7 @@ async fn check_url_and_nonce(
     consume_nonce(cx, nonce).await
 }
 
-/// The account that has this key.
+/// The ID of the account that has this key, if there is one.
 pub(super) async fn account_id_for_key(
     cx: Cx<'_>,
     key: &AcmeJwk,
@@ -230,12 +236,12 @@ pub(super) async fn account_id_for_key(
     Ok(entry.map(|entry| entry.account))
 }
 
-/// A key's name as a part of a path.
+/// The key's thumbprint in hexadecimal, for use in a storage path.
 pub(super) fn thumbprint_hex(key: &AcmeJwk) -> Result<String, AcmeProblem> {
     Ok(hex::encode(decode_base64url(&key.thumbprint()?)?))
 }
 
-/// JSON, with a status of its own.
+/// A plain JSON response, without Vault's envelope.
 pub(super) fn json_response(status: u16, body: &Value) -> AcmeResult {
     Ok(Response {
         status: Some(status),
@@ -245,7 +251,7 @@ pub(super) fn json_response(status: u16, body: &Value) -> AcmeResult {
     })
 }
 
-/// Adds what every answer has: the next nonce, the directory's address; or tells the problem.
+/// Converts an ACME error into a problem document, and adds the headers of every response: a new nonce and the link to the directory.
 pub(super) async fn finish_response(cx: Cx<'_>, result: AcmeResult) -> Result<Response, Failure> {
     let mut response = match result {
         Ok(response) => response,
@@ -275,7 +281,7 @@ fn problem_response(problem: &AcmeProblem) -> Result<Response, Failure> {
     })
 }
 
-/// `acme/new-nonce`.
+/// Handles `acme/new-nonce`.
 pub(crate) async fn new_nonce(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let result = AcmeDirectory::from_request(cx).await.map(|_| Response {
         status: Some(204),
@@ -284,7 +290,7 @@ pub(crate) async fn new_nonce(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     finish_response(cx, result).await
 }
 
-/// `acme/directory`.
+/// Handles `acme/directory`.
 pub(crate) async fn read_directory(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let directory = match AcmeDirectory::from_request(cx).await {
         Ok(directory) => directory,

@@ -619,7 +619,7 @@ async fn an_excluded_range_covers_its_ipv4_mapped_addresses() {
         },
         LocalNetworkPolicy::Allowed,
     );
-    reach.ports.0 = host.url.rsplit(':').next().unwrap().parse().unwrap();
+    reach.http_port = host.url.rsplit(':').next().unwrap().parse().unwrap();
     for loopback in ["::ffff:127.0.0.1", "0.0.0.0"] {
         assert!(reach.fetch_http(loopback, "/").await.is_err(), "{loopback}");
     }

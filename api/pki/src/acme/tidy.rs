@@ -21,15 +21,15 @@ use crate::{
     time_index,
 };
 
-/// Records that one command removes, roughly.
+/// Approximate number of records that one command removes.
 const BATCH_SIZE: usize = 200;
 
-/// What a round has removed.
+/// One round of ACME tidy, and the counts of what it has removed.
 #[derive(Default)]
 pub(crate) struct AcmeTidyRun {
     pub(crate) removed_orders: u64,
     pub(crate) removed_accounts: u64,
-    /// The stored operation that this continues. Each step is conditional on it.
+    /// The stored tidy operation that this round continues. Each step is conditional on it.
     pub(crate) pending: Option<TidyCutoffs>,
 }
 
@@ -53,10 +53,12 @@ impl AcmeTidyRun {
                 tidy_by_scan(cx, cutoff, limits.max_removals).await?;
             return Ok(self.removed_orders.max(self.removed_accounts) < limits.max_removals);
         }
-        // Before that, an account's certificates may be unknown.
+
+        // Until the backfill is complete, the index may lack an account's certificates.
         if !tidy_index::backfill(cx, limits.max_backfill).await? {
             return Ok(false);
         }
+
         let mut visited = 0;
         for (index, due_before, record_type) in [
             (OPEN_ORDERS, now_secs(cx), AcmeTidyRecordType::Order),
@@ -64,7 +66,8 @@ impl AcmeTidyRun {
             (OWNERS, cutoff, AcmeTidyRecordType::Owner),
             (ACCOUNTS, cutoff, AcmeTidyRecordType::Account),
         ] {
-            let (mut due, mut batch_len) = (index.entries_before(due_before), 0);
+            let mut due = index.entries_before(due_before);
+            let mut batch_len = 0;
             while let Some((name, due_at)) = due.next(cx).await? {
                 if visited >= limits.max_removals
                     || (batch_len == 0 && is_cancelled(cx, self.pending).await?)
@@ -72,6 +75,7 @@ impl AcmeTidyRun {
                     cx.store.commit_now().await?;
                     return Ok(false);
                 }
+
                 visited += 1;
                 index.remove(cx, &name, due_at);
                 batch_len += 1;
@@ -85,6 +89,7 @@ impl AcmeTidyRun {
                         batch_len += self.tidy_account(cx, &name, cutoff).await?
                     }
                 }
+
                 if batch_len >= BATCH_SIZE {
                     cx.store.commit_now().await?;
                     batch_len = 0;
@@ -95,7 +100,7 @@ impl AcmeTidyRun {
         Ok(true)
     }
 
-    /// Removes an order, or indexes it again. Returns about how many records that takes.
+    /// Removes an order, or indexes it again. Returns the approximate number of records written.
     async fn tidy_order(&mut self, cx: Cx<'_>, name: &str, cutoff: i64) -> Result<usize, Failure> {
         let Some((account_id, id)) = name.split_once(',') else {
             return Ok(0);
@@ -109,7 +114,7 @@ impl AcmeTidyRun {
         Ok(order.authorizations.len() + 2)
     }
 
-    /// Removes an account, or indexes it again unless an order keeps it. Returns about how many records that takes.
+    /// Removes an unused account that has no orders, or indexes a recently used one again. Returns the approximate number of records written.
     async fn tidy_account(&mut self, cx: Cx<'_>, id: &str, cutoff: i64) -> Result<usize, Failure> {
         let Some(account) = cx.store.get::<AcmeAccountRecord>(id).await? else {
             return Ok(0);
@@ -134,10 +139,11 @@ fn remove_account(cx: Cx<'_>, id: &str, account: &AcmeAccountRecord) {
     cx.store.remove::<AcmeAccountRecord>(id);
 }
 
-/// At feature level 1, which has no index: removes up to `most` orders and as many accounts, each by a command of its own. Returns both
-/// counts.
+/// Tidies at feature level 1, which has no index. Removes up to `max_removals` orders and as many accounts, each in a command of its own. Returns the counts of removed orders and accounts.
 async fn tidy_by_scan(cx: Cx<'_>, cutoff: i64, max_removals: u64) -> Result<(u64, u64), Failure> {
-    let (mut orders, mut accounts) = (0, 0);
+    let mut orders = 0;
+    let mut accounts = 0;
+    // The accounts that still own certificates. Loaded when first needed.
     let mut holders = None;
     for id in cx.store.names::<AcmeAccountRecord>("").await? {
         let mut has_orders = false;
@@ -151,9 +157,10 @@ async fn tidy_by_scan(cx: Cx<'_>, cutoff: i64, max_removals: u64) -> Result<(u64
             } else {
                 has_orders = true;
             }
-            // Also if nothing is removed: the next command must not depend on all that was read before.
+            // Commit even if nothing was removed: the next command must not depend on all earlier reads.
             cx.store.commit_now().await?;
         }
+
         if !has_orders
             && accounts < max_removals
             && load_account_if_stale(cx, &id, cutoff).await?.is_some()
@@ -175,7 +182,7 @@ async fn tidy_by_scan(cx: Cx<'_>, cutoff: i64, max_removals: u64) -> Result<(u64
     Ok((orders, accounts))
 }
 
-/// Removes an order that has expired, unless its certificate expires after `cutoff`. Returns what it has removed.
+/// Removes an expired order, unless its certificate expires after `cutoff`. Returns the removed order.
 async fn remove_order_if_expired(
     cx: Cx<'_>,
     account_id: &str,
@@ -187,10 +194,12 @@ async fn remove_order_if_expired(
     let Some(order) = order.filter(|order| order.expires < now_secs(cx)) else {
         return Ok(None);
     };
+
     let expiry = order.certificate_expiry(cx).await?;
     if expiry.is_some_and(|expiry| expiry >= cutoff) {
         return Ok(None);
     }
+
     for id in &order.authorizations {
         cx.store
             .remove::<AcmeAuthorization>(&account_item_path(account_id, id));
@@ -212,7 +221,7 @@ async fn load_account_if_stale(
     Ok(account.filter(|account| account.changed_at_secs() < cutoff))
 }
 
-/// Accounts with a certificate that expires after `cutoff`. Their orders do not tell: version 0.1.0 removed those after a day.
+/// The accounts with a certificate that expires after `cutoff`. Orders cannot be used for this, because version 0.1.0 removed them after a day.
 async fn accounts_with_certificates(cx: Cx<'_>, cutoff: i64) -> Result<BTreeSet<String>, Failure> {
     let mut holders = BTreeSet::new();
     for serial in cx.store.names::<AcmeCertificateOwner>("").await? {

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - An order is in [`OPEN_ORDERS`] or in [`ISSUED_ORDERS`].
-//! - An account without orders is in [`ACCOUNTS`]: removing an order nominates its account.
+//! - An account without orders is in [`ACCOUNTS`]: removing an order adds an entry for its account.
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, StoredRecord};
@@ -35,7 +35,7 @@ impl StoredRecord for AcmeRecentOrder {
     const FOLDER: &str = "acme/recent-order";
 }
 
-/// When the last certificate expires that an account had before feature level 2, or before it was imported.
+/// The latest expiry of the certificates that an account obtained before feature level 2, or before it was imported.
 #[derive(Serialize, Deserialize)]
 struct AcmeLastExpiry {
     /// Seconds since the Unix epoch.
@@ -78,7 +78,7 @@ pub(super) fn mark_issued(
     ISSUED_ORDERS.add(cx, &name, not_after);
 }
 
-/// Indexes an order, if it exists, by what still keeps it.
+/// Indexes an existing order by its own expiry or, once that has passed, by the expiry of its certificate.
 pub(super) async fn reindex_order(cx: Cx<'_>, account_id: &str, id: &str) -> Result<(), Failure> {
     let Some(order) = cx
         .store
@@ -118,24 +118,24 @@ pub(super) async fn has_orders(cx: Cx<'_>, account_id: &str) -> Result<bool, Fai
     Ok(false)
 }
 
-/// See [`AcmeLastExpiry`].
+/// Reads the account's [`AcmeLastExpiry`].
 pub(super) async fn last_expiry(cx: Cx<'_>, account_id: &str) -> Result<Option<i64>, Failure> {
     let record = cx.store.get::<AcmeLastExpiry>(account_id).await?;
     Ok(record.map(|record| record.not_after))
 }
 
-/// See [`AcmeLastExpiry`].
+/// Stores the account's [`AcmeLastExpiry`].
 pub(super) fn set_last_expiry(cx: Cx<'_>, account_id: &str, not_after: i64) -> Result<(), Failure> {
     cx.store.put(account_id, &AcmeLastExpiry { not_after })
 }
 
-/// Removes what is recorded here about an account.
+/// Removes the account's [`AcmeRecentOrder`] and [`AcmeLastExpiry`].
 pub(super) fn remove_account_records(cx: Cx<'_>, account_id: &str) {
     cx.store.remove::<AcmeRecentOrder>(account_id);
     cx.store.remove::<AcmeLastExpiry>(account_id);
 }
 
-/// Spares a mount that has never served ACME the backfill.
+/// Marks the backfill as complete, for a mount that has never served ACME.
 pub(super) fn skip_backfill(cx: Cx<'_>) -> Result<(), Failure> {
     if time_index::is_enabled(cx) {
         TimeIndexBackfill::mark_complete(cx, ACCOUNTS.0)?;
@@ -149,11 +149,12 @@ pub(super) async fn backfill(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> 
     Ok(backfill_accounts(cx, limit).await? && backfill_owners(cx, limit).await?)
 }
 
-/// IDs have one length, so the names `ACCOUNT` and `ACCOUNT/ORDER` come in their order.
+/// Indexes accounts and their orders. All IDs have the same length, so the names `ACCOUNT` and `ACCOUNT/ORDER` are visited in sorted order.
 async fn backfill_accounts(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
     let Some(mut backfill) = TimeIndexBackfill::resume(cx, ACCOUNTS.0, limit).await? else {
         return Ok(true);
     };
+
     for account_id in cx.store.names::<AcmeAccountRecord>("").await? {
         if account_id.as_str() > backfill.last_indexed_name() {
             if let Some(stored) = cx.store.get::<AcmeAccountRecord>(&account_id).await? {
@@ -165,6 +166,7 @@ async fn backfill_accounts(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
         } else if !backfill.last_indexed_name().starts_with(&account_id) {
             continue;
         }
+
         for id in cx.store.names::<AcmeOrder>(&account_id).await? {
             let name = account_item_path(&account_id, &id);
             if name.as_str() > backfill.last_indexed_name() {
@@ -175,6 +177,7 @@ async fn backfill_accounts(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
             }
         }
     }
+
     backfill.finish(cx).await?;
     Ok(true)
 }
@@ -183,6 +186,7 @@ async fn backfill_owners(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
     let Some(mut backfill) = TimeIndexBackfill::resume(cx, OWNERS.0, limit).await? else {
         return Ok(true);
     };
+
     let mut serials = cx.store.names::<AcmeCertificateOwner>("").await?;
     serials.retain(|serial| serial.as_str() > backfill.last_indexed_name());
     for serial in serials {
@@ -203,6 +207,7 @@ async fn backfill_owners(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
             return Ok(false);
         }
     }
+
     backfill.finish(cx).await?;
     Ok(true)
 }
