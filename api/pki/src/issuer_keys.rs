@@ -179,6 +179,10 @@ pub(crate) async fn generate_key(
     };
 
     let (key_id, _) = store_key_if_new(cx, &mut registry, &key, &params.key_name).await?;
+    // Unlike a generated key, a managed key may belong to issuers that were imported before it.
+    if is_managed {
+        relink_issuers(cx, &mut registry, None).await?;
+    }
     registry.save(cx)?;
 
     let is_exported = cx.request.path.ends_with("/exported");

@@ -384,9 +384,13 @@ fn parse_usages(text: &str) -> Result<Vec<String>, Failure> {
 
 /// Deletes an issuer and keeps its key.
 pub(crate) async fn delete_issuer(cx: Cx<'_>, params: PkiIssuerPath) -> Result<Response, Failure> {
-    let Ok((mut registry, id, _)) = load_issuer(cx, &params.issuer_ref).await else {
-        return Ok(Response::default());
+    let (mut registry, id, _) = match load_issuer(cx, &params.issuer_ref).await {
+        Ok(loaded) => loaded,
+        // The reference resolves to no issuer, so there is nothing to delete.
+        Err(Failure::BadRequest(_)) => return Ok(Response::default()),
+        Err(other) => return Err(other),
     };
+
     cx.store.remove::<PkiIssuer>(&id);
     registry.issuers.remove(&id);
     let was_default = registry.default_issuer == id;

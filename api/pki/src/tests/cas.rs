@@ -1,5 +1,13 @@
 //! Creating, renewing, importing and revoking CAs.
 
+use async_trait::async_trait;
+use strongroom_kit::{
+    Failure, Request,
+    managed::{
+        ManagedKey, ManagedKeyCipher, ManagedKeyRef, ManagedKeySigner, ManagedKeyType, ManagedKeys,
+    },
+};
+
 use super::*;
 
 const ATTRIBUTES: &str = r#"{ "common_name": "Bank-CA", "country": "CH", "organization": "Bank", "ou": "IT", "locality": "Bern", "province": "BE", "ttl": "100h" }"#;
@@ -517,4 +525,95 @@ fn an_indented_bundle_with_ec_parameters_is_imported_with_the_usages_of_its_cert
         &refusal(&mount, "issuer/default", json!({ "usage": "crl-signing" })),
         &["CRLSign"],
     );
+}
+
+#[test]
+fn deleting_an_issuer_succeeds_only_if_it_is_gone() {
+    let table = endpoints();
+    for is_registry_malformed in [false, true] {
+        let mount = mount_of(&table);
+        let delete = |path: &str| mount.run_blocking(Operation::Delete, path, "{}");
+        delete("issuer/default").unwrap();
+        // The API path of an issuer is also its storage path.
+        let issuer = format!("issuer/{}", text(&root(&mount), "issuer_id"));
+        delete("issuer/unknown").unwrap();
+
+        let malformed = if is_registry_malformed {
+            "register"
+        } else {
+            &issuer
+        };
+        overwrite(&mount, malformed, Some(b"not JSON"));
+        let failure = delete(&issuer).err();
+        assert!(
+            matches!(failure, Some(Failure::Internal(_))),
+            "{malformed}: {failure:?}"
+        );
+        assert_eq!(stored(&mount, "issuer/"), [issuer]);
+    }
+}
+
+/// A managed P-256 key that is found under every name, and cannot sign.
+#[derive(Clone)]
+struct FakeManagedKey {
+    public_key_der: Vec<u8>,
+}
+
+#[async_trait]
+impl ManagedKeys for FakeManagedKey {
+    async fn find(&self, _: ManagedKeyRef<'_>) -> Result<ManagedKey, Failure> {
+        Ok(ManagedKey {
+            id: "managed-key-id".to_owned(),
+            key_type: ManagedKeyType::Ec(256),
+            public: self.public_key_der.clone(),
+            signer: Box::new(self.clone()),
+        })
+    }
+
+    async fn find_cipher(
+        &self,
+        _: ManagedKeyRef<'_>,
+    ) -> Result<Option<Box<dyn ManagedKeyCipher>>, Failure> {
+        Ok(None)
+    }
+}
+
+#[async_trait]
+impl ManagedKeySigner for FakeManagedKey {
+    async fn sign(&self, _digest: &[u8], _pss: bool) -> Result<Vec<u8>, Failure> {
+        Err(Failure::Internal("the fake key cannot sign".to_owned()))
+    }
+}
+
+#[test]
+fn a_managed_key_is_linked_to_an_issuer_that_was_imported_before_it() {
+    let table = endpoints();
+    let [mount, other] = [(); 2].map(|()| mount_of(&table));
+    let ca = root(&other);
+    let bundle = json!({ "pem_bundle": ca["certificate"] });
+    let imported = write(&mount, "issuers/import/cert", bundle);
+    let issuer = format!(
+        "issuer/{}",
+        imported["imported_issuers"][0].as_str().unwrap()
+    );
+    assert_eq!(read(&mount, &issuer)["key_id"], "");
+
+    let der = x509::first_certificate_der(text(&ca, "certificate")).unwrap();
+    let certificate = x509::parse_certificate(&der).unwrap();
+    let managed_key = FakeManagedKey {
+        public_key_der: certificate.public_key().raw.to_vec(),
+    };
+    let body = json!({ "managed_key_name": "hsm" });
+    let fields = RequestFields::from(body.as_object().unwrap().clone());
+    let response = block_on(mount.with_transaction(&fields, async |cx| {
+        let request = Request {
+            path: "keys/generate/kms",
+            managed_keys: &managed_key,
+            ..*cx.request
+        };
+        table.handle_request(&(), cx.store, &request).await
+    }));
+
+    let key: Value = serde_json::from_slice(&response.unwrap().data.unwrap()).unwrap();
+    assert_eq!(read(&mount, &issuer)["key_id"], text(&key, "key_id"));
 }
