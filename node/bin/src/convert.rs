@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use strongroom_base::errors::format_chain;
 use strongroom_cli::{CliError, CommandContext, options::RunCommand};
 use strongroom_config::{self as config, LogLevel};
 
@@ -39,8 +40,9 @@ impl RunCommand for ConvertCommand {
             to: &self.to,
             allow_data_loss: self.allow_data_loss,
         };
-        let report = format0::convert(config, &options)
-            .map_err(|error| CliError::Local(format!("Error converting: {error}")))?;
+        let report = format0::convert(config, &options).map_err(|error| {
+            CliError::Local(format!("Error converting: {}", format_chain(&error)))
+        })?;
 
         cx.print(&format!(
             "Success! Converted {} to {} (key/value mounts: {}, secrets: {}).\n",

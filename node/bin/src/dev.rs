@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::Write as _,
+    io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
@@ -15,7 +15,7 @@ use rcgen::{
     KeyUsagePurpose, date_time_ymd,
 };
 use serde_json::json;
-use strongroom_base::environment::Environment;
+use strongroom_base::{environment::Environment, errors::format_chain};
 use strongroom_cli::CliError;
 use strongroom_config::ServerConfig;
 use strongroom_core::ports::InitResult;
@@ -125,10 +125,11 @@ impl DevServerSettings {
             Some(directory) => {
                 let directory = directory.as_deref().unwrap_or(temp_dir);
                 let host = self.address.rsplit_once(':').map(|(host, _)| host);
-                generate_certificates(directory, host.unwrap_or_default()).map_err(|reason| {
+                generate_certificates(directory, host.unwrap_or_default()).map_err(|error| {
                     CliError::Local(format!(
-                        "generating certificates in {}: {reason}",
-                        directory.display()
+                        "generating certificates in {}: {}",
+                        directory.display(),
+                        format_chain(&error)
                     ))
                 })?;
                 Some(directory)
@@ -214,14 +215,29 @@ impl DevServerSettings {
     }
 }
 
+/// Why the files of `-dev-tls` could not be generated.
+#[derive(Debug, thiserror::Error)]
+enum DevCertificateError {
+    #[error(transparent)]
+    Generate(#[from] rcgen::Error),
+    #[error(transparent)]
+    Clock(#[from] jiff::Error),
+    #[error(transparent)]
+    CreateDirectory(io::Error),
+    #[error("{name}")]
+    Write {
+        name: &'static str,
+        source: io::Error,
+    },
+}
+
 /// Generates a CA and a server certificate for this machine, and writes them to `directory`. The CA's private key is discarded.
-fn generate_certificates(directory: &Path, host: &str) -> Result<(), String> {
-    let error_text = |error: rcgen::Error| error.to_string();
-    let ca_key = KeyPair::generate().map_err(error_text)?;
+fn generate_certificates(directory: &Path, host: &str) -> Result<(), DevCertificateError> {
+    let ca_key = KeyPair::generate()?;
     let mut ca = certificate_params(Vec::new(), "Strongroom development CA")?;
     ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    let ca_certificate = ca.self_signed(&ca_key).map_err(error_text)?;
+    let ca_certificate = ca.self_signed(&ca_key)?;
 
     let mut names: Vec<String> = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into();
     let hostname = strongroom_server::hostname();
@@ -231,14 +247,14 @@ fn generate_certificates(directory: &Path, host: &str) -> Result<(), String> {
         }
     }
 
-    let key = KeyPair::generate().map_err(error_text)?;
+    let key = KeyPair::generate()?;
     let mut server = certificate_params(names, "localhost")?;
     server.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let issuer = Issuer::from_params(&ca, &ca_key);
-    let certificate = server.signed_by(&key, &issuer).map_err(error_text)?;
+    let certificate = server.signed_by(&key, &issuer)?;
 
-    fs::create_dir_all(directory).map_err(|error| error.to_string())?;
+    fs::create_dir_all(directory).map_err(DevCertificateError::CreateDirectory)?;
     let key_pem = Zeroizing::new(key.serialize_pem());
     for (name, content, mode) in [
         (CA_FILE, ca_certificate.pem().as_str(), 0o644),
@@ -246,17 +262,19 @@ fn generate_certificates(directory: &Path, host: &str) -> Result<(), String> {
         (KEY_FILE, key_pem.as_str(), 0o600),
     ] {
         replace_file(&directory.join(name), content, mode)
-            .map_err(|error| format!("{name}: {error}"))?;
+            .map_err(|source| DevCertificateError::Write { name, source })?;
     }
     Ok(())
 }
 
 /// The certificate is valid for a year, as some clients require, and since yesterday, for clients whose clock is behind.
-fn certificate_params(names: Vec<String>, common_name: &str) -> Result<CertificateParams, String> {
-    let mut params = CertificateParams::new(names).map_err(|error| error.to_string())?;
+fn certificate_params(
+    names: Vec<String>,
+    common_name: &str,
+) -> Result<CertificateParams, DevCertificateError> {
+    let mut params = CertificateParams::new(names)?;
     let now = i64::try_from(strongroom_base::clock::now_ms()).unwrap_or(i64::MAX);
-    let today = jiff::Timestamp::from_millisecond(now)
-        .map_err(|error| error.to_string())?
+    let today = jiff::Timestamp::from_millisecond(now)?
         .to_zoned_datetime(jiff::tz::TimeZone::UTC)
         .date();
     let day = |date: jiff::civil::Date| {
@@ -273,9 +291,9 @@ fn certificate_params(names: Vec<String>, common_name: &str) -> Result<Certifica
 }
 
 /// Removes and recreates the file, so that the permissions of an existing file do not carry over.
-fn replace_file(path: &Path, content: &str, mode: u32) -> std::io::Result<()> {
+fn replace_file(path: &Path, content: &str, mode: u32) -> io::Result<()> {
     match fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
     }
     let mut options = fs::OpenOptions::new();

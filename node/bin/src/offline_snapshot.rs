@@ -11,7 +11,7 @@ use clap::Args;
 use strongroom_backup::snapshot::archive::{self, Own};
 use strongroom_base::{VERSION, clock, errors::format_chain};
 use strongroom_cli::{CliError, CommandContext, options::RunCommand, snapshot::SnapshotOutputFile};
-use strongroom_raft::{OfflineState, RaftIdentity};
+use strongroom_raft::{IdentityError, OfflineState, OpenError, RaftIdentity};
 use strongroom_server::{cluster_uuid, describe};
 
 /// `operator storage snapshot`.
@@ -27,21 +27,57 @@ pub(crate) struct OfflineSnapshotCommand {
     file: PathBuf,
 }
 
+/// Why no snapshot was saved. The command prints it and exits.
+#[derive(Debug, thiserror::Error)]
+enum OfflineSnapshotError {
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error("`{0}` is not a data directory: it has no node.json")]
+    NotDataDirectory(PathBuf),
+    #[error("`{0}` is inside the data directory; choose a path outside it")]
+    InsideDataDirectory(PathBuf),
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    #[error("{0}. Use another node's data directory, or -allow-data-loss")]
+    DataLoss(IncompleteLog),
+    #[error("reading the state failed")]
+    Read(#[source] io::Error),
+    #[error("the node has not received the cluster's data")]
+    NoData,
+    #[error("`{file}`")]
+    Write { file: PathBuf, source: io::Error },
+    /// With the reason that [`SnapshotOutputFile::commit`] has reported.
+    #[error("{0}")]
+    Commit(String),
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the Raft log is incomplete ({damage}), so acknowledged writes after index {index} may be missing"
+)]
+struct IncompleteLog {
+    /// As Raft has reported it.
+    damage: String,
+    index: u64,
+}
+
 impl RunCommand for OfflineSnapshotCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let snapshot_error =
-            |reason: String| CliError::Local(format!("Error taking the snapshot: {reason}"));
+        let snapshot_error = |error: OfflineSnapshotError| {
+            CliError::Local(format!(
+                "Error taking the snapshot: {}",
+                format_chain(&error)
+            ))
+        };
         let (identity, state) = self.open().map_err(snapshot_error)?;
         let index = state.index();
-        if let Some(reason) = state.log_damage() {
-            let loss = format!(
-                "the Raft log is incomplete ({reason}), so acknowledged writes after index \
-                 {index} may be missing"
-            );
+        if let Some(damage) = state.log_damage() {
+            let loss = IncompleteLog {
+                damage: damage.to_owned(),
+                index,
+            };
             if !self.allow_data_loss {
-                return Err(snapshot_error(format!(
-                    "{loss}. Use another node's data directory, or -allow-data-loss"
-                )));
+                return Err(snapshot_error(OfflineSnapshotError::DataLoss(loss)));
             }
             cx.print_stderr(&format!("WARNING! {loss}."));
         }
@@ -57,37 +93,36 @@ impl RunCommand for OfflineSnapshotCommand {
 }
 
 impl OfflineSnapshotCommand {
-    fn open(&self) -> Result<(RaftIdentity, OfflineState), String> {
-        let identity = RaftIdentity::load(&self.path).map_err(|error| format_chain(&error))?;
-        let identity = identity.ok_or_else(|| {
-            let dir = self.path.display();
-            format!("`{dir}` is not a data directory: it has no node.json")
-        })?;
+    fn open(&self) -> Result<(RaftIdentity, OfflineState), OfflineSnapshotError> {
+        let identity = RaftIdentity::load(&self.path)?
+            .ok_or_else(|| OfflineSnapshotError::NotDataDirectory(self.path.clone()))?;
         if is_inside(&self.file, &self.path) {
-            let file = self.file.display();
-            return Err(format!(
-                "`{file}` is inside the data directory; choose a path outside it"
-            ));
+            return Err(OfflineSnapshotError::InsideDataDirectory(self.file.clone()));
         }
-        let state =
-            OfflineState::open(&self.path, &identity).map_err(|error| format_chain(&error))?;
+        let state = OfflineState::open(&self.path, &identity)?;
         Ok((identity, state))
     }
 
-    fn write(&self, identity: &RaftIdentity, state: &OfflineState) -> Result<(), String> {
+    fn write(
+        &self,
+        identity: &RaftIdentity,
+        state: &OfflineState,
+    ) -> Result<(), OfflineSnapshotError> {
         let details = Own {
             software: VERSION.to_owned(),
             created: clock::rfc3339(clock::now_ms()),
             cluster_id: cluster_uuid(&identity.cluster_id),
             ..Own::default()
         };
-        let meta = describe(state, details);
-        let meta = meta.map_err(|error| format!("reading the state failed: {error}"))?;
+        let meta = describe(state, details).map_err(OfflineSnapshotError::Read)?;
         if meta.strongroom.seal_keys.is_empty() {
-            return Err("the node has not received the cluster's data".to_owned());
+            return Err(OfflineSnapshotError::NoData);
         }
 
-        let file_error = |error: io::Error| format!("`{}`: {error}", self.file.display());
+        let file_error = |source| OfflineSnapshotError::Write {
+            file: self.file.clone(),
+            source,
+        };
         let mut target = SnapshotOutputFile::open(&self.file).map_err(file_error)?;
         let out = io::BufWriter::new(&mut target.file);
         archive::write(
@@ -98,7 +133,7 @@ impl OfflineSnapshotCommand {
         )
         .and_then(|mut out| out.flush())
         .map_err(file_error)?;
-        target.commit()
+        target.commit().map_err(OfflineSnapshotError::Commit)
     }
 }
 

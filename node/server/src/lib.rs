@@ -34,7 +34,7 @@ pub use self::{
     cluster::{candidate::RestoreCandidate, format0::is_format0, init::bootstrap},
     keys::{
         adapters::{BarrierPort, SealWrapPort},
-        bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SealBundle},
+        bundle::{KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY, SealBundle},
         cloud::CloudKmsKey,
         seals::build_seals,
         transit::TransitSealKey,

@@ -9,11 +9,26 @@
 use std::sync::Arc;
 
 use strongroom_base::{environment::Environment, errors::format_chain};
-use strongroom_config::{self as config, LoadedConfig, SealStanzas};
-use strongroom_seal::hsm;
+use strongroom_config::{self as config, LoadedConfig, SealStanzas, ServerConfigError};
+use strongroom_seal::hsm::{self, HsmError};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{keys::seals::build_seals, process::hsm_helper, shared::SharedNodeState};
+
+/// Why the seals are unchanged.
+#[derive(Debug, thiserror::Error)]
+enum ReloadError {
+    #[error("a change to or from a Shamir seal, or with break_glass, requires a restart")]
+    ManualUnseal,
+    #[error("the configuration specifies a different data directory, which requires a restart")]
+    OtherDataDirectory,
+    #[error(transparent)]
+    Config(#[from] ServerConfigError),
+    #[error(transparent)]
+    Seals(#[from] HsmError),
+    #[error(transparent)]
+    Thread(#[from] tokio::task::JoinError),
+}
 
 /// Reloads the seals on every SIGHUP. Runs for the lifetime of the node.
 pub(super) async fn run(shared: Arc<SharedNodeState>) {
@@ -25,18 +40,18 @@ pub(super) async fn run(shared: Arc<SharedNodeState>) {
         Err(error) => return tracing::error!(%error, "SIGHUP will not reload the seals"),
     };
     while hangups.recv().await.is_some() {
-        if let Err(reason) = reload_seals(&shared).await {
+        if let Err(error) = reload_seals(&shared).await {
+            let reason = format_chain(&error);
             tracing::error!("reloading the seals failed, so they are unchanged: {reason}");
         }
     }
 }
 
-async fn reload_seals(shared: &SharedNodeState) -> Result<(), String> {
+async fn reload_seals(shared: &SharedNodeState) -> Result<(), ReloadError> {
     let paths = shared.config.paths.clone();
     let loaded =
         tokio::task::spawn_blocking(move || config::load(&paths, &Environment::from_process()));
-    let loaded = loaded.await.map_err(|error| format_chain(&error))?;
-    let LoadedConfig { config, warnings } = loaded.map_err(|error| format_chain(&error))?;
+    let LoadedConfig { config, warnings } = loaded.await??;
 
     let before = shared.seals.borrow().clone();
     let after = config.seals();
@@ -48,16 +63,11 @@ async fn reload_seals(shared: &SharedNodeState) -> Result<(), String> {
     let is_manual_unseal =
         |seals: &SealStanzas| seals.break_glass || seals.first.seal.needs_unseal_keys();
     if is_manual_unseal(&before) || is_manual_unseal(&after) {
-        return Err(
-            "a change to or from a Shamir seal, or with break_glass, requires a restart".to_owned(),
-        );
+        return Err(ReloadError::ManualUnseal);
     }
     // PIN guards are stored in the data directory, so another directory would have no record of rejected PINs.
     if config.storage.path != shared.config.storage.path {
-        return Err(
-            "the configuration specifies a different data directory, which requires a restart"
-                .to_owned(),
-        );
+        return Err(ReloadError::OtherDataDirectory);
     }
 
     let unchanged: Vec<_> = after
@@ -78,11 +88,7 @@ async fn reload_seals(shared: &SharedNodeState) -> Result<(), String> {
         }
     }
 
-    shared
-        .hsm
-        .reload(seals, &unchanged)
-        .await
-        .map_err(|error| format_chain(&error))?;
+    shared.hsm.reload(seals, &unchanged).await?;
     shared.seals.send_replace(after);
 
     for warning in warnings {

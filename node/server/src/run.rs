@@ -3,6 +3,7 @@
 //! Startup order: harden the process, read the configuration, open the client port (so that health checks get a response from the start), connect the HSM, then proceed according to the data directory (see [`lifecycle`]). Shutdown order: transfer leadership, drain clients, stop Raft, close the HSM.
 
 use std::{
+    io,
     panic::AssertUnwindSafe,
     process::ExitCode,
     sync::{Arc, atomic::AtomicBool},
@@ -14,7 +15,7 @@ use strongroom_base::errors::format_chain;
 use strongroom_config::ServerConfig;
 use strongroom_core::Service;
 use strongroom_raft::RaftIdentity;
-use strongroom_seal::hsm::Hsm;
+use strongroom_seal::hsm::{Hsm, HsmError};
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
@@ -32,12 +33,13 @@ use crate::{
         stage::FatalError,
     },
     net::{
-        listen::{self, ReloadableCert},
+        listen::{self, ListenTlsError, ReloadableCert},
         unix,
     },
     port::{self, NodePort},
     process::{
-        harden, low_priority, memory,
+        harden::{self, HardenError},
+        low_priority, memory,
         options::{listener_settings, shared_limits},
         scheduling, systemd,
     },
@@ -54,6 +56,23 @@ const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(500);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The drain timeout after a fatal error, when nothing is left that could serve the requests.
 const FATAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why the node could not start or continue. The process logs it, and exits with code 1.
+#[derive(Debug, thiserror::Error)]
+enum ServeError {
+    #[error(transparent)]
+    Harden(#[from] HardenError),
+    #[error(transparent)]
+    Seals(#[from] HsmError),
+    #[error("listening on {address}")]
+    Listen { address: String, source: io::Error },
+    #[error(transparent)]
+    ListenerTls(#[from] ListenTlsError),
+    #[error(transparent)]
+    Fatal(#[from] FatalError),
+    #[error("the node panicked")]
+    Panicked,
+}
 
 /// Runs a node until a signal stops it; with `development`, a development server that is ready for use. The exit code is 0 after a requested stop, and 1 if the node could not start or continue.
 pub fn run(config: Arc<ServerConfig>, development: Option<DevServerOptions<'_>>) -> ExitCode {
@@ -85,10 +104,10 @@ pub fn run(config: Arc<ServerConfig>, development: Option<DevServerOptions<'_>>)
     let outcome = std::panic::catch_unwind(serving);
     // Worker threads may be stuck in an HSM call that never returns.
     runtime.shutdown_timeout(Duration::from_secs(2));
-    match outcome.unwrap_or_else(|_| Err("the node panicked".to_owned())) {
+    match outcome.unwrap_or(Err(ServeError::Panicked)) {
         Ok(()) => ExitCode::SUCCESS,
-        Err(reason) => {
-            tracing::error!("{reason}");
+        Err(error) => {
+            tracing::error!("{}", format_chain(&error));
             ExitCode::FAILURE
         }
     }
@@ -97,8 +116,8 @@ pub fn run(config: Arc<ServerConfig>, development: Option<DevServerOptions<'_>>)
 async fn serve(
     config: Arc<ServerConfig>,
     development: Option<DevServerOptions<'_>>,
-) -> Result<(), String> {
-    harden::harden(!config.disable_mlock).map_err(|error| format_chain(&error))?;
+) -> Result<(), ServeError> {
+    harden::harden(!config.disable_mlock)?;
     strongroom_core::augment_entropy(strongroom_seal::entropy::mix);
     let (request_sender, request_receiver) = mpsc::channel(1);
     let stop = CancellationToken::new();
@@ -152,16 +171,15 @@ async fn serve(
     stop::close(&shared).await;
     signal_task.abort();
     telemetry_task.abort();
-    outcome.map_err(|error| format_chain(&error))
+    Ok(outcome?)
 }
 
 fn build_shared_state(
     config: &Arc<ServerConfig>,
     lifecycle_requests: mpsc::Sender<LifecycleRequest>,
     stop: &CancellationToken,
-) -> Result<Arc<SharedNodeState>, String> {
-    let hsm = Hsm::with_seals(build_seals(&config.seals(), config), config.break_glass)
-        .map_err(|error| format_chain(&error))?;
+) -> Result<Arc<SharedNodeState>, HsmError> {
+    let hsm = Hsm::with_seals(build_seals(&config.seals(), config), config.break_glass)?;
     Ok(Arc::new(SharedNodeState {
         config: Arc::clone(config),
         seals: watch::Sender::new(config.seals()),
@@ -185,18 +203,20 @@ async fn start_tcp_listeners(
     shared: &Arc<SharedNodeState>,
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
-) -> Result<Vec<Arc<ReloadableCert>>, String> {
+) -> Result<Vec<Arc<ReloadableCert>>, ServeError> {
     let mut certificates = Vec::new();
     for listener in &shared.config.listeners {
         let socket = TcpListener::bind(listener.address)
             .await
-            .map_err(|error| format!("listening on {}: {error}", listener.address))?;
+            .map_err(|source| ServeError::Listen {
+                address: listener.address.to_string(),
+                source,
+            })?;
         let tls = match &listener.tls {
             None => None,
             Some(settings) => {
-                let certificate =
-                    ReloadableCert::load(settings.clone()).map_err(|e| format_chain(&e))?;
-                let tls = certificate.server_config().map_err(|e| format_chain(&e))?;
+                let certificate = ReloadableCert::load(settings.clone())?;
+                let tls = certificate.server_config()?;
                 certificates.push(certificate);
                 Some(tls)
             }
@@ -222,12 +242,15 @@ async fn start_unix_listeners(
     shared: &Arc<SharedNodeState>,
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
-) -> Result<(), String> {
+) -> Result<(), ServeError> {
     for listener in &shared.config.unix_listeners {
         let path = listener.socket.path.display();
         let socket = unix::bind(&listener.socket)
             .await
-            .map_err(|error| format!("listening on {path}: {error}"))?;
+            .map_err(|source| ServeError::Listen {
+                address: path.to_string(),
+                source,
+            })?;
         tracing::info!(%path, "listening");
 
         let node = Arc::new(NodePort(Arc::clone(shared)));

@@ -1,6 +1,7 @@
 //! Checks the listeners' addresses and certificates, and finds a server that already runs on them.
 
 use std::{
+    io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::unix::fs::MetadataExt as _,
     path::Path,
@@ -12,7 +13,7 @@ use http::{HeaderMap, Method};
 use rustls::{client::verify_server_name, server::ParsedCertificate};
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
-use strongroom_base::clock;
+use strongroom_base::{clock, errors::format_chain};
 use strongroom_client::{ClientTlsSettings, HttpClient, HttpClientSettings};
 use strongroom_config::{ListenerTls, ServerConfig};
 use tokio::net::{TcpListener, TcpStream};
@@ -160,11 +161,11 @@ fn check_tls(
 ) {
     let chain = match read_certificate_chain(&tls.cert_file) {
         Ok(chain) => chain,
-        Err(reason) => {
+        Err(error) => {
             return report.add(
                 name,
                 CheckStatus::Fail,
-                format!("{}: {reason}", tls.cert_file.display()),
+                format!("{}: {}", tls.cert_file.display(), format_chain(&error)),
             );
         }
     };
@@ -198,11 +199,11 @@ fn check_tls(
     }
 }
 
-fn read_certificate_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+fn read_certificate_chain(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
     // The file may also contain the private key.
-    let content = zeroize::Zeroizing::new(std::fs::read(path).map_err(|error| error.to_string())?);
+    let content = zeroize::Zeroizing::new(std::fs::read(path)?);
     strongroom_kit::pem::certificates(&String::from_utf8_lossy(&content))
-        .map_err(|error| error.to_string())
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
 fn check_validity(certificate: &CertificateDer<'_>) -> (CheckStatus, String) {

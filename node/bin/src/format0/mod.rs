@@ -7,42 +7,26 @@
 //! - The target is created atomically, by one rename.
 //! - A converted directory keeps the cluster ID and gets a new CA, so nodes with the old data cannot connect to it.
 
+mod error;
 mod records;
 mod source;
 mod workspace;
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
-use strongroom_base::errors::format_chain;
 use strongroom_config::{SealSettings, ServerConfig};
 use strongroom_raft::RaftIdentity;
 use strongroom_seal::hsm::Hsm;
 use strongroom_server::{RestoreCandidate, bootstrap, build_seals, harden};
 use tokio::runtime::Runtime;
 
-use self::{records::ConvertedRecords, source::ConvertSource, workspace::ConvertWorkspace};
+use self::{
+    error::ConvertError, records::ConvertedRecords, source::ConvertSource,
+    workspace::ConvertWorkspace,
+};
 
 /// The Raft ID of a cluster's first node.
 const FIRST_RAFT_ID: u64 = 1;
-
-/// The reason that a conversion failed.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct ConvertError(String);
-
-impl ConvertError {
-    fn from_error(error: impl std::error::Error) -> Self {
-        Self(format_chain(&error))
-    }
-
-    /// Returns a function for `map_err` that adds `path` to an I/O error.
-    fn with_path(path: &Path) -> impl Fn(io::Error) -> Self {
-        move |error| Self(format!("`{}`: {}", path.display(), format_chain(&error)))
-    }
-}
 
 /// The sources and the target of a conversion.
 pub(crate) struct ConvertOptions<'a> {
@@ -70,20 +54,18 @@ pub(crate) fn convert(
 ) -> Result<ConvertReport, ConvertError> {
     let has_one_seal = config.other_seals.is_empty() && !config.break_glass;
     let (SealSettings::Pkcs11(seal), true) = (&mut config.seal, has_one_seal) else {
-        let reason = "the configuration must have the seal \"pkcs11\" that the data was written \
-                      with, and no other seal";
-        return Err(ConvertError(reason.to_owned()));
+        return Err(ConvertError::WrongSeal);
     };
 
     let source = ConvertSource::open(options.from, options.allow_data_loss)?;
     let workspace = ConvertWorkspace::create(options.to, options.from)?;
     seal.pin_guard_path = workspace.prepare_pin_guard(&seal.pin_guard_path, options.from)?;
 
-    harden(!config.disable_mlock).map_err(ConvertError::from_error)?;
-    let runtime = Runtime::new().map_err(ConvertError::from_error)?;
+    harden(!config.disable_mlock).map_err(ConvertError::step)?;
+    let runtime = Runtime::new().map_err(ConvertError::step)?;
     let hsm =
         runtime.block_on(async { Hsm::with_seals(build_seals(&config.seals(), &config), false) });
-    let hsm = hsm.map_err(ConvertError::from_error)?;
+    let hsm = hsm.map_err(ConvertError::step)?;
 
     let written = write_converted(config, &source, &workspace, &hsm, &runtime);
     runtime.block_on(hsm.shutdown());
@@ -108,7 +90,7 @@ fn write_converted(
     let snapshot = records
         .write_snapshot(&result_path, hsm, runtime)
         .map_err(ConvertError::with_path(&result_path))?;
-    let candidate = RestoreCandidate::verify(snapshot).map_err(ConvertError::from_error)?;
+    let candidate = RestoreCandidate::verify(snapshot).map_err(ConvertError::step)?;
 
     let mut members = None;
     if let ConvertSource::Directories(cluster) = source {
@@ -156,11 +138,9 @@ async fn restore_as_single_node(
         name: storage.node_id.clone(),
     };
     let dir = &config.storage.path;
-    identity.save(dir).map_err(ConvertError::from_error)?;
+    identity.save(dir).map_err(ConvertError::step)?;
 
-    let node = bootstrap(&config, dir)
-        .await
-        .map_err(ConvertError::from_error)?;
+    let node = bootstrap(&config, dir).await.map_err(ConvertError::step)?;
     let restore_id = uuid::Uuid::new_v4().into_bytes();
     let restored = async {
         candidate.check_format(hsm).await?;
@@ -170,7 +150,7 @@ async fn restore_as_single_node(
     let restored = restored.await;
     node.close().await;
     restored
-        .map_err(ConvertError::from_error)?
+        .map_err(ConvertError::step)?
         .save(dir)
-        .map_err(ConvertError::from_error)
+        .map_err(ConvertError::step)
 }

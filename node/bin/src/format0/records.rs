@@ -14,7 +14,7 @@ use strongroom_backup::snapshot::{
     archive::{self, PutRow, SUMS_PATH},
     rows::Length,
 };
-use strongroom_base::{VERSION, errors::format_chain};
+use strongroom_base::VERSION;
 use strongroom_core::format0::{Format0Conversion, Format0Converter};
 use strongroom_seal::{
     barrier::{Barrier, core_key},
@@ -28,7 +28,7 @@ use strongroom_server::{
 };
 use tokio::runtime::Runtime;
 
-use super::{ConvertError, source::ConvertSource};
+use super::{error::ConvertError, source::ConvertSource};
 
 /// The core rows, whose names are not encrypted. Their bytes are the same in both formats.
 const CORE_ROW_NAMES: [&str; 4] = [SEAL_CONFIG, ROOT_KEY, RECOVERY_KEY, KEYRING];
@@ -55,23 +55,17 @@ impl<'a> ConvertedRecords<'a> {
             verified: verified_archive,
         } = source
         {
-            let path = path.display();
-            if !is_format0(file, &verified_archive.meta, &barrier)
-                .map_err(ConvertError::from_error)?
-            {
-                let reason = format!("`{path}` is not a snapshot of format 0; restore it as it is");
-                return Err(ConvertError(reason));
+            if !is_format0(file, &verified_archive.meta, &barrier).map_err(ConvertError::step)? {
+                return Err(ConvertError::NotFormat0(path.clone()));
             }
 
             // The result gets newly sealed checksums, which must not make a modified snapshot valid.
             match runtime.block_on(hsm.unwrap_core(SUMS_PATH, &verified_archive.sealed)) {
                 Ok(sums) if *sums.as_ref() == *verified_archive.sums => {}
                 Ok(_) | Err(HsmError::Rejected) => {
-                    let reason =
-                        format!("`{path}` does not match the checksums that the HSM sealed");
-                    return Err(ConvertError(reason));
+                    return Err(ConvertError::ChecksumMismatch(path.clone()));
                 }
-                Err(error) => return Err(ConvertError::from_error(error)),
+                Err(error) => return Err(ConvertError::step(error)),
             }
         }
 
@@ -89,7 +83,7 @@ impl<'a> ConvertedRecords<'a> {
 
         let converted = runtime
             .block_on(converter.finish())
-            .map_err(ConvertError::from_error)?;
+            .map_err(ConvertError::step)?;
         Ok(Self { source, converted })
     }
 
@@ -169,23 +163,18 @@ fn decrypt_keyring(
     });
     read.map_err(ConvertError::with_path(source.path()))?;
 
-    let row = |name: &str| {
-        rows.get(name).ok_or_else(|| {
-            let path = source.path().display();
-            ConvertError(format!(
-                "`{path}` holds no {name}: it was never initialized, or is damaged"
-            ))
+    let row = |name: &'static str| {
+        rows.get(name).ok_or_else(|| ConvertError::MissingRow {
+            path: source.path().to_owned(),
+            name,
         })
     };
-    let config = SealConfig::from_json(row(SEAL_CONFIG)?).map_err(ConvertError::from_error)?;
+    let config = SealConfig::from_json(row(SEAL_CONFIG)?).map_err(ConvertError::step)?;
     let bundle = SealBundle::new((0, 0), 0, config, row(ROOT_KEY)?, row(KEYRING)?);
 
-    let decrypt_error = |name: &str, reason: String| {
-        ConvertError(format!("decrypting the {name} failed: {reason}"))
-    };
     let keyring = runtime.block_on(bundle.open(hsm));
-    let keyring = keyring.map_err(|error| decrypt_error("keyring", format_chain(&error)))?;
+    let keyring = keyring.map_err(ConvertError::Keyring)?;
     let recovery_key = runtime.block_on(hsm.unwrap_core(RECOVERY_KEY, row(RECOVERY_KEY)?));
-    recovery_key.map_err(|error| decrypt_error("recovery key", format_chain(&error)))?;
+    recovery_key.map_err(ConvertError::RecoveryKey)?;
     Ok(keyring)
 }

@@ -9,7 +9,7 @@ use std::{
 use strongroom_backup::snapshot::archive::{self, ArchiveError, Meta, Own, PutRow, Whole};
 use strongroom_raft::format0::Format0Cluster;
 
-use super::ConvertError;
+use super::error::ConvertError;
 
 /// An open source whose checksums are verified.
 pub(super) enum ConvertSource {
@@ -27,22 +27,18 @@ impl ConvertSource {
             && path.is_file()
         {
             let file = File::open(path).map_err(ConvertError::with_path(path))?;
-            let verified = archive::read(&file, |_, _| Ok(())).map_err(ConvertError::from_error)?;
+            let verified = archive::read(&file, |_, _| Ok(())).map_err(ConvertError::step)?;
             return Ok(Self::Snapshot {
                 path: path.clone(),
                 file,
                 verified: Box::new(verified),
             });
         }
-        let cluster = Format0Cluster::open(paths).map_err(ConvertError::from_error)?;
+        let cluster = Format0Cluster::open(paths).map_err(ConvertError::step)?;
         match cluster.missing_voters() {
-            Some(missing) if !allow_data_loss => Err(ConvertError(format!(
-                "acknowledged writes may be missing, because these are not the directories of a \
-                 majority of the voters (not given: {}). Stop all nodes, copy their data \
-                 directories to this machine, and convert once, with a -from for each. If they are \
-                 lost, use -allow-data-loss",
-                missing.join(", ")
-            ))),
+            Some(missing_voters) if !allow_data_loss => {
+                Err(ConvertError::NoQuorum { missing_voters })
+            }
             Some(_) | None => Ok(Self::Directories(Box::new(cluster))),
         }
     }

@@ -11,7 +11,7 @@ use std::{
 
 use strongroom_server::files;
 
-use super::ConvertError;
+use super::error::ConvertError;
 
 /// Locked by the running conversion; also marks the directory as a workspace.
 const LOCK_FILE: &str = "convert.lock";
@@ -30,10 +30,7 @@ impl ConvertWorkspace {
         ensure_absent(target)?;
         let absolute = std::path::absolute(target).map_err(ConvertError::with_path(target))?;
         let (Some(parent), Some(name)) = (absolute.parent(), absolute.file_name()) else {
-            return Err(ConvertError(format!(
-                "`{}` cannot be created",
-                target.display()
-            )));
+            return Err(ConvertError::InvalidTarget(target.to_owned()));
         };
         let target = parent
             .canonicalize()
@@ -49,11 +46,10 @@ impl ConvertWorkspace {
                 .canonicalize()
                 .map_err(ConvertError::with_path(source))?;
             if path.starts_with(&source) || source.starts_with(&path) {
-                return Err(ConvertError(format!(
-                    "`{}` would be changed by writing `{}`; choose a -to outside of it",
-                    source.display(),
-                    path.display()
-                )));
+                return Err(ConvertError::TargetOverlapsSource {
+                    from: source,
+                    workspace: path,
+                });
             }
         }
 
@@ -136,10 +132,7 @@ fn ensure_absent(target: &Path) -> Result<(), ConvertError> {
     match target.symlink_metadata() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(ConvertError::with_path(target)(error)),
-        Ok(_) => Err(ConvertError(format!(
-            "`{}` already exists; -to must name a new path",
-            target.display()
-        ))),
+        Ok(_) => Err(ConvertError::TargetExists(target.to_owned())),
     }
 }
 

@@ -8,7 +8,7 @@ mod shares;
 
 use std::{fs::File, path::Path};
 
-use strongroom_base::environment::Environment;
+use strongroom_base::{environment::Environment, errors::format_chain};
 use strongroom_cli::CliError;
 use strongroom_config::{SealSettings, load_source_seal};
 use strongroom_import::{
@@ -55,7 +55,8 @@ fn read_and_open(
 
     let source = match (snapshot.seal(), from_seal) {
         (SourceSeal::Shamir { threshold }, None) => {
-            let key = shares::read_and_combine(threshold, &file).map_err(ImportError::WrongKey)?;
+            let key = shares::read_and_combine(threshold, &file)
+                .map_err(|error| ImportError::WrongKey(format_chain(&error)))?;
             snapshot.open(&SourceSealKey::Shamir(&key))
         }
         (SourceSeal::Shamir { .. }, Some(_)) => Err(ImportError::WrongKey(

@@ -8,11 +8,15 @@ use std::{
 use bytes::Bytes;
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::errors::format_chain;
-use strongroom_core::request_id::RequestId;
-use strongroom_raft::{Command, KeyPrecondition, Op, Raft};
+use strongroom_core::{
+    ports::{ClusterError, StoreError},
+    request_id::RequestId,
+    storage::StorageError,
+};
+use strongroom_raft::{Command, KeyPrecondition, Op, Raft, StateError};
 use strongroom_seal::{
     barrier::core_key,
-    config::{SealConfig, SealKey},
+    config::{SealConfig, SealConfigError, SealKey},
 };
 
 use super::{
@@ -23,8 +27,45 @@ use super::{
 /// The limit for committing one change.
 pub(crate) const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// [`format_chain`] for `map_err`, where the error of a function is text.
 pub(crate) fn error_text(error: impl std::error::Error + 'static) -> String {
     format_chain(&error)
+}
+
+/// Why the core rows could not be read or changed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CoreRowError {
+    #[error(transparent)]
+    Read(#[from] StateError),
+    #[error("{0} is missing from storage")]
+    Missing(&'static str),
+    #[error(transparent)]
+    Config(#[from] SealConfigError),
+    #[error(transparent)]
+    Intent(#[from] serde_json::Error),
+    #[error(transparent)]
+    Commit(#[from] StoreError),
+}
+
+impl From<CoreRowError> for StoreError {
+    fn from(error: CoreRowError) -> Self {
+        if let CoreRowError::Commit(error) = error {
+            return error;
+        }
+        Self::Fatal(format_chain(&error))
+    }
+}
+
+impl From<CoreRowError> for StorageError {
+    fn from(error: CoreRowError) -> Self {
+        Self::Store(error.into())
+    }
+}
+
+impl From<CoreRowError> for ClusterError {
+    fn from(error: CoreRowError) -> Self {
+        Self::Unavailable(format_chain(&error))
+    }
 }
 
 /// The core rows that exist, each with the log index of its write. All were read at the same restore count.
@@ -41,36 +82,34 @@ pub(crate) struct CoreRowChange {
 }
 
 impl CoreRows {
-    pub(crate) fn read(raft: &Raft) -> Result<Self, String> {
+    pub(crate) fn read(raft: &Raft) -> Result<Self, CoreRowError> {
         let state = raft.state();
         let restores = state.restores();
         let mut rows = HashMap::new();
         for name in [SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY, KEYRING] {
-            let stored = state
-                .get_at(restores, &core_key(name))
-                .map_err(error_text)?;
+            let stored = state.get_at(restores, &core_key(name))?;
             rows.extend(stored.map(|stored| (name, stored)));
         }
         Ok(Self { restores, rows })
     }
 
-    pub(crate) fn require(&self, name: &'static str) -> Result<&[u8], String> {
+    pub(crate) fn require(&self, name: &'static str) -> Result<&[u8], CoreRowError> {
         let row = self.rows.get(name);
-        let (_, value) = row.ok_or_else(|| format!("{name} is missing from storage"))?;
+        let (_, value) = row.ok_or(CoreRowError::Missing(name))?;
         Ok(value)
     }
 
-    pub(crate) fn config(&self) -> Result<SealConfig, String> {
-        SealConfig::from_json(self.require(SEAL_CONFIG)?).map_err(error_text)
+    pub(crate) fn config(&self) -> Result<SealConfig, CoreRowError> {
+        Ok(SealConfig::from_json(self.require(SEAL_CONFIG)?)?)
     }
 
-    pub(crate) fn intent(&self) -> Result<Option<SealKey>, String> {
+    pub(crate) fn intent(&self) -> Result<Option<SealKey>, CoreRowError> {
         let row = self.rows.get(SEAL_INTENT);
         let intent = row.map(|(_, json)| serde_json::from_slice(json));
-        intent.transpose().map_err(error_text)
+        Ok(intent.transpose()?)
     }
 
-    pub(crate) fn bundle(&self) -> Result<SealBundle, String> {
+    pub(crate) fn bundle(&self) -> Result<SealBundle, CoreRowError> {
         let root_key = self.require(ROOT_KEY)?;
         let keyring = self.require(KEYRING)?;
         Ok(SealBundle::new(
@@ -82,10 +121,14 @@ impl CoreRows {
         ))
     }
 
-    pub(crate) async fn put_config(&self, raft: &Raft, config: &SealConfig) -> Result<(), String> {
+    pub(crate) async fn put_config(
+        &self,
+        raft: &Raft,
+        config: &SealConfig,
+    ) -> Result<(), CoreRowError> {
         let change = CoreRowChange {
             checks: vec![SEAL_CONFIG],
-            puts: vec![(SEAL_CONFIG, config.to_json().map_err(error_text)?)],
+            puts: vec![(SEAL_CONFIG, config.to_json()?)],
             deletes: Vec::new(),
         };
         self.commit(raft, change, &RequestId::random(), COMMIT_TIMEOUT)
@@ -119,7 +162,7 @@ impl CoreRows {
         change: CoreRowChange,
         id: &RequestId,
         timeout: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), CoreRowError> {
         let command = Command {
             request_id: id.bytes(),
             seen_at: id.first_seen_index(),
@@ -130,8 +173,7 @@ impl CoreRows {
         let applied = raft
             .propose_maintenance(command, Instant::now() + timeout)
             .await;
-        let applied = applied.map_err(|error| error_text(adapters::propose_error(error)))?;
-        adapters::to_committed(applied).map_err(error_text)?;
+        adapters::to_committed(applied.map_err(adapters::propose_error)?)?;
         Ok(())
     }
 }

@@ -8,14 +8,13 @@ use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt as _, Full};
 use serde_json::json;
-use strongroom_base::errors::format_chain;
 use strongroom_core::{
     ApiConnection, HttpSettings, Service,
     ports::{InitRequest, InitResult},
 };
 use zeroize::Zeroizing;
 
-use super::stage::FatalError;
+use super::stage::{DevServerError, FatalError};
 use crate::{port::NodePort, shared::SharedNodeState};
 
 /// The options of a development server.
@@ -34,9 +33,9 @@ pub(crate) async fn prepare(
     development: Option<DevServerOptions<'_>>,
 ) -> FatalError {
     if let Some(development) = development
-        && let Err(reason) = Box::pin(initialize_and_mount(shared, development)).await
+        && let Err(error) = Box::pin(initialize_and_mount(shared, development)).await
     {
-        return FatalError::Development(reason);
+        return FatalError::Development(error);
     }
     std::future::pending().await
 }
@@ -44,7 +43,7 @@ pub(crate) async fn prepare(
 async fn initialize_and_mount(
     shared: &Arc<SharedNodeState>,
     development: DevServerOptions<'_>,
-) -> Result<(), String> {
+) -> Result<(), DevServerError> {
     let DevServerOptions {
         root_token,
         kv_version,
@@ -55,11 +54,8 @@ async fn initialize_and_mount(
         recovery_threshold: Some(1),
         ..InitRequest::default()
     };
-    let init_result = shared.init(request, root_token).await;
-    let init_result = init_result.map_err(|error| format_chain(&error))?;
-    mount_secret(shared, &init_result.root_token, kv_version)
-        .await
-        .map_err(|reason| format!("mounting secret/: {reason}"))?;
+    let init_result = shared.init(request, root_token).await?;
+    mount_secret(shared, &init_result.root_token, kv_version).await?;
     on_ready(&init_result);
     Ok(())
 }
@@ -69,7 +65,7 @@ async fn mount_secret(
     shared: &Arc<SharedNodeState>,
     token: &str,
     version: &str,
-) -> Result<(), String> {
+) -> Result<(), DevServerError> {
     let settings = HttpSettings {
         limits: shared.limits.clone(),
         ..HttpSettings::default()
@@ -84,7 +80,7 @@ async fn mount_secret(
     let request = Request::post("/v1/sys/mounts/secret")
         .header("x-vault-token", token)
         .body(Full::new(Bytes::from(mount.to_string())))
-        .map_err(|error| error.to_string())?;
+        .map_err(|error| DevServerError::Mount(error.into()))?;
 
     let client = ApiConnection::new(Ipv4Addr::LOCALHOST.into(), None);
     let response = api.handle(request, &client).await;
@@ -92,6 +88,7 @@ async fn mount_secret(
         return Ok(());
     }
     let body = response.into_body().collect().await;
-    let body = body.map_err(|error| error.to_string())?.to_bytes();
-    Err(String::from_utf8_lossy(&body).trim().to_owned())
+    let body = body.map_err(|error| DevServerError::Mount(error.into()))?;
+    let reason = String::from_utf8_lossy(&body.to_bytes()).trim().to_owned();
+    Err(DevServerError::MountRefused(reason))
 }

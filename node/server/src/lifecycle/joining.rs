@@ -7,7 +7,10 @@ use strongroom_raft::RaftIdentity;
 use strongroom_seal::config::SealConfig;
 use tokio::sync::oneshot;
 
-use super::{JOIN_RETRY_DELAY, stage::FatalError};
+use super::{
+    JOIN_RETRY_DELAY,
+    stage::{DataDirectoryError, FatalError},
+};
 use crate::{
     cluster::join::{self, ChallengeOutcome, JoinTarget},
     keys::bundle::SealBundle,
@@ -196,13 +199,10 @@ pub(crate) fn configured_targets(shared: &SharedNodeState) -> Result<Vec<RetryJo
         // A configuration that all nodes share also names this node.
         .filter(|stanza| !stanza.target.matches_url(api_addr))
         .map(|stanza| {
-            let tls =
-                stanza
-                    .validated_tls_settings()
-                    .map_err(|error| FatalError::DataDirectory {
-                        dir: shared.config.storage.path.clone(),
-                        reason: format!("retry_join: {}", format_chain(&error)),
-                    })?;
+            let tls = stanza.validated_tls_settings().map_err(|error| {
+                let dir = &shared.config.storage.path;
+                FatalError::data_directory(dir, DataDirectoryError::RetryJoin(error))
+            })?;
             Ok(RetryJoin {
                 target: stanza.target.clone(),
                 tls,

@@ -35,7 +35,7 @@ use self::{
         RetryTarget, WAITING_FOR_UNSEAL_KEYS, configured_targets, handle_join_request, join_round,
         wait_for_unseal_keys,
     },
-    stage::{FatalError, LifecycleStage, NodeStartError, SealedNode},
+    stage::{DataDirectoryError, FatalError, LifecycleStage, NodeStartError, SealedNode},
     startup::{announce, local_peer_info, start_unsealed_node},
 };
 use crate::{
@@ -63,13 +63,15 @@ pub(crate) async fn drive(
     mut requests: mpsc::Receiver<LifecycleRequest>,
     stop: CancellationToken,
 ) -> Result<(), FatalError> {
-    let mut stage = load_initial_stage(&shared).await?;
+    let dir = &shared.config.storage.path;
+    let mut stage = load_initial_stage(&shared)
+        .await
+        .map_err(|error| FatalError::data_directory(dir, error))?;
     loop {
         // Record the feature level before unsealing, which may take operators days: an older version must not open this directory meanwhile.
         if let LifecycleStage::Sealed(node) = &stage {
-            let dir = shared.config.storage.path.clone();
-            let recorded = feature_level::record(&dir, node.bundle.config.level()).await;
-            recorded.map_err(|reason| FatalError::DataDirectory { dir, reason })?;
+            let recorded = feature_level::record(dir, node.bundle.config.level()).await;
+            recorded.map_err(|error| FatalError::data_directory(dir, error))?;
         }
 
         stage = match stage {
@@ -99,17 +101,15 @@ pub(crate) async fn drive(
 }
 
 /// Determines the node's first stage from its data directory.
-async fn load_initial_stage(shared: &SharedNodeState) -> Result<LifecycleStage, FatalError> {
+async fn load_initial_stage(
+    shared: &SharedNodeState,
+) -> Result<LifecycleStage, DataDirectoryError> {
     let dir = &shared.config.storage.path;
-    let data_dir_error = |reason: String| FatalError::DataDirectory {
-        dir: dir.clone(),
-        reason,
-    };
-    std::fs::create_dir_all(dir).map_err(|error| data_dir_error(error.to_string()))?;
+    std::fs::create_dir_all(dir)?;
 
-    if leave::has_left(dir).map_err(|error| data_dir_error(error.to_string()))? {
+    if leave::has_left(dir)? {
         if shared.config.storage.leave_on_shutdown {
-            leave::archive_old_data(dir).map_err(|error| data_dir_error(error.to_string()))?;
+            leave::archive_old_data(dir)?;
             return Ok(LifecycleStage::Uninitialized);
         }
         tracing::warn!(
@@ -118,25 +118,19 @@ async fn load_initial_stage(shared: &SharedNodeState) -> Result<LifecycleStage, 
         );
     }
 
-    let Some(identity) =
-        RaftIdentity::load(dir).map_err(|error| data_dir_error(format_chain(&error)))?
-    else {
-        recovery::ensure_no_peers_file(dir).map_err(data_dir_error)?;
+    let Some(identity) = RaftIdentity::load(dir)? else {
+        recovery::ensure_no_peers_file(dir)?;
         return Ok(LifecycleStage::Uninitialized);
     };
     if identity.name != shared.config.storage.node_id {
-        return Err(data_dir_error(format!(
-            "it belongs to node_id {:?}, but the configuration specifies {:?}; a data directory \
-             keeps its node_id, even on another host",
-            identity.name, shared.config.storage.node_id
-        )));
+        return Err(DataDirectoryError::OtherNodeId {
+            stored: identity.name,
+            configured: shared.config.storage.node_id.clone(),
+        });
     }
 
-    let stores = open_stores(dir, &identity)
-        .await
-        .map_err(|error| data_dir_error(format_chain(&error)))?;
-    let bundle = SealBundle::load_newest(dir, &stores.state())
-        .map_err(|error| data_dir_error(format_chain(&error)))?;
+    let stores = open_stores(dir, &identity).await?;
+    let bundle = SealBundle::load_newest(dir, &stores.state())?;
     if let Some(bundle) = bundle {
         return Ok(SealedNode {
             identity,
@@ -147,22 +141,16 @@ async fn load_initial_stage(shared: &SharedNodeState) -> Result<LifecycleStage, 
     }
 
     // An identity without seal data means that an init was interrupted. Its log shows whether it had finished.
-    let bootstrap_node = init::start_single_node(&shared.config, identity.clone(), stores)
-        .await
-        .map_err(|error| data_dir_error(format_chain(&error)))?;
-    let committed = bootstrap_node
-        .committed_bundle()
-        .map_err(|error| data_dir_error(format_chain(&error)));
+    let bootstrap_node = init::start_single_node(&shared.config, identity.clone(), stores).await?;
+    let committed = bootstrap_node.committed_bundle();
     bootstrap_node.close().await;
     match committed? {
         None => {
-            recovery::ensure_no_peers_file(dir).map_err(data_dir_error)?;
+            recovery::ensure_no_peers_file(dir)?;
             Ok(LifecycleStage::Uninitialized)
         }
         Some(bundle) => {
-            bundle
-                .save(dir)
-                .map_err(|error| data_dir_error(format_chain(&error)))?;
+            bundle.save(dir)?;
             tracing::info!("completed an initialization that was interrupted after its last step");
             Ok(SealedNode {
                 identity,
@@ -388,7 +376,8 @@ async fn run_unsealed(
             Ok(started) => started,
             Err(NodeStartError::Fatal(error)) => return Err(error),
             Err(NodeStartError::Stopped) => return Ok(LifecycleStage::Stopped),
-            Err(NodeStartError::Retry { reason, stores }) => {
+            Err(NodeStartError::Retry { error, stores }) => {
+                let reason = format_chain(&error);
                 tracing::error!("{reason}");
                 set_unseal_failed(shared, &bundle, &reason);
                 tokio::select! {
@@ -417,12 +406,12 @@ async fn run_unsealed(
         () = stop.cancelled() => Ok(LifecycleStage::Stopped),
         () = reject_requests(requests) => Ok(LifecycleStage::Stopped),
         reason = running.raft.wait_for_fatal_error() => Err(FatalError::Storage(reason)),
-        reason = feature_level::follow(
+        error = feature_level::follow(
             &shared.config.storage.path,
             &identity,
             &running.key_store,
             &running.serving,
-        ) => Err(FatalError::FeatureLevel(reason)),
+        ) => Err(FatalError::FeatureLevel(error)),
         name = tasks.panicked() => Err(FatalError::Task(name)),
         reason = running.raft.wait_for_removal() => {
             shut_down_raft(&running).await;

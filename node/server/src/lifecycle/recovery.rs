@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     set_unseal_failed,
-    stage::{FatalError, NodeStartError},
+    stage::{DataDirectoryError, FatalError, NodeStartError},
 };
 use crate::{
     handles::{HostHandle, ServingHandle},
@@ -31,10 +31,10 @@ pub(super) async fn recover(
     let recovering = Box::pin(stores.recover(options, transport, report_waiting));
     let error = match stop.run_until_cancelled(recovering).await {
         Some(Ok(())) => return Ok(stores),
-        Some(Err(error)) => NodeStartError::Fatal(FatalError::DataDirectory {
-            dir: shared.config.storage.path.clone(),
-            reason: format!("recovery with raft/peers.json: {error}"),
-        }),
+        Some(Err(error)) => NodeStartError::Fatal(FatalError::data_directory(
+            &shared.config.storage.path,
+            DataDirectoryError::Recovery(error),
+        )),
         None => NodeStartError::Stopped,
     };
     stores.close().await;
@@ -54,11 +54,9 @@ pub(super) async fn audit_recovery(host: Arc<HostHandle>, serving: Arc<ServingHa
 }
 
 /// Fails if a data directory without a cluster's data has a peers file, because a join or an init would hide that mistake.
-pub(super) fn ensure_no_peers_file(dir: &Path) -> Result<(), String> {
-    if !peers_file(dir).exists() {
-        return Ok(());
+pub(super) fn ensure_no_peers_file(dir: &Path) -> Result<(), DataDirectoryError> {
+    if peers_file(dir).exists() {
+        return Err(DataDirectoryError::NothingToRecover);
     }
-    Err("it has raft/peers.json but no data to recover. Check the storage path and that its volume \
-         is mounted; a node that joins with an empty data directory does not need this file"
-        .to_owned())
+    Ok(())
 }

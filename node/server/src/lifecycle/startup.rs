@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     critical::CriticalTasks,
     recovery::{self, recover},
-    stage::{FatalError, NodeStartError},
+    stage::{ClusterPortError, DataDirectoryError, FatalError, NodeStartError},
 };
 use crate::{
     backup::{continuous, scheduled},
@@ -62,19 +62,18 @@ async fn bind_cluster_port(
     config: &ServerConfig,
     identity: &RaftIdentity,
     keyring: &Keyring,
-) -> Result<(Vec<TcpListener>, ClusterTls), String> {
+) -> Result<(Vec<TcpListener>, ClusterTls), ClusterPortError> {
     let tls = cluster_tls::node_tls(
         keyring,
         &identity.cluster_id,
         identity.raft_id,
         &[strongroom_raft::ALPN, forward::ALPN],
-    )
-    .map_err(|error| format!("cluster certificates: {}", format_chain(&error)))?;
+    )?;
     let mut listeners = Vec::new();
     for address in config.cluster_listen_addresses() {
         let listener = TcpListener::bind(address)
             .await
-            .map_err(|error| format!("cluster address {address}: {error}"))?;
+            .map_err(|source| ClusterPortError::Bind { address, source })?;
         listeners.push(listener);
     }
     Ok((listeners, tls))
@@ -91,7 +90,7 @@ pub(super) async fn start_unsealed_node(
     let config = &shared.config;
     let (listeners, tls) = match bind_cluster_port(config, identity, &keyring).await {
         Ok(port) => port,
-        Err(reason) => return Err(NodeStartError::Retry { reason, stores }),
+        Err(error) => return Err(NodeStartError::Retry { error, stores }),
     };
     let (stream_sender, incoming) = mpsc::channel(64);
     let transport = RaftTransport {
@@ -102,26 +101,22 @@ pub(super) async fn start_unsealed_node(
     };
 
     let dir = &config.storage.path;
-    let data_dir_error = |reason: String| {
-        NodeStartError::Fatal(FatalError::DataDirectory {
-            dir: dir.clone(),
-            reason,
-        })
-    };
+    let fatal =
+        |error: DataDirectoryError| NodeStartError::Fatal(FatalError::data_directory(dir, error));
     let stores = match stores {
         Some(stores) => stores,
         None => open_stores(dir, identity)
             .await
-            .map_err(|error| data_dir_error(format_chain(&error)))?,
+            .map_err(|error| fatal(error.into()))?,
     };
     let recorded_level = feature_level::record(dir, bundle.config.level()).await;
-    let recorded_level = recorded_level.map_err(data_dir_error)?;
+    let recorded_level = recorded_level.map_err(|error| fatal(error.into()))?;
 
     let options = raft_options(config, identity.clone());
     let stores = recover(shared, bundle, stores, (&options, &transport), stop).await?;
     let raft = Raft::start(stores, options, Some(transport))
         .await
-        .map_err(|error| data_dir_error(format_chain(&error)))?;
+        .map_err(|error| fatal(error.into()))?;
     raft.set_recorded_level(recorded_level);
     raft.set_scrub_options(config.storage.scrub);
 

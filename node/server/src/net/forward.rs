@@ -9,7 +9,7 @@
 use std::{
     collections::HashMap,
     sync::{
-        Mutex, PoisonError,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -17,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{
-    FutureExt as _,
+    FutureExt as _, TryFutureExt as _,
     future::{BoxFuture, Shared},
 };
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -29,7 +29,7 @@ use metrics::{
 };
 use strongroom_base::errors::format_chain;
 use strongroom_core::ports::{BodyStream, ForwardError};
-use strongroom_raft::{PeerStream, Raft, RaftRole};
+use strongroom_raft::{DialError, PeerStream, Raft, RaftRole};
 use tokio::sync::watch;
 
 /// ALPN name of forwarded requests; the number is the protocol version.
@@ -51,7 +51,16 @@ const STREAM_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 type RequestSender = SendRequest<Full<Bytes>>;
 
 /// A connection that is established or still connecting.
-type SharedConnection = Shared<BoxFuture<'static, Result<RequestSender, String>>>;
+type SharedConnection = Shared<BoxFuture<'static, Result<RequestSender, Arc<ConnectError>>>>;
+
+/// Why there is no connection to a member. No request was sent, so it may be retried.
+#[derive(Debug, thiserror::Error)]
+enum ConnectError {
+    #[error(transparent)]
+    Dial(#[from] DialError),
+    #[error(transparent)]
+    Handshake(#[from] hyper::Error),
+}
 
 /// Sends requests to the current leader.
 pub(crate) struct Forwarder {
@@ -126,8 +135,8 @@ impl Forwarder {
             let leader = self.wait_for_leader(send_deadline).await?;
             match connect_to_leader(&self.raft, leader).await {
                 Ok(sender) => break sender,
-                Err(reason) if Instant::now() + RETRY_DELAY >= send_deadline => {
-                    return Err(ForwardError::NotSent(reason));
+                Err(error) if Instant::now() + RETRY_DELAY >= send_deadline => {
+                    return Err(ForwardError::NotSent(format_chain(&error)));
                 }
                 Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
@@ -168,12 +177,13 @@ impl Forwarder {
         let connecting = self
             .pool
             .get_or_connect((member, CONNECTIONS_PER_LEADER), async move {
-                let stream = raft.dial_member(member, ALPN).await;
-                http2_handshake(stream.map_err(|error| format_chain(&error))?).await
+                http2_handshake(raft.dial_member(member, ALPN).await?).await
             });
 
         let exchange = async {
-            let mut sender = connecting.await.map_err(ForwardError::NotSent)?;
+            let connected = connecting.await;
+            let mut sender =
+                connected.map_err(|error| ForwardError::NotSent(format_chain(&error)))?;
             let response = sender.send_request(request).await;
             let response = response.map_err(|error| ForwardError::Unknown(format_chain(&error)))?;
             let (head, body) = response.into_parts();
@@ -236,7 +246,10 @@ impl Forwarder {
         let connected = tokio::time::timeout_at(connect_deadline.into(), connecting).await;
         let mut sender = match connected {
             Ok(Ok(sender)) => sender,
-            Ok(Err(reason)) => return Err(ForwardAttemptError::NotSent(Box::new(request), reason)),
+            Ok(Err(error)) => {
+                let reason = format_chain(&error);
+                return Err(ForwardAttemptError::NotSent(Box::new(request), reason));
+            }
             Err(_elapsed) => {
                 let reason = "connecting to the leader timed out".to_owned();
                 return Err(ForwardAttemptError::NotSent(Box::new(request), reason));
@@ -288,7 +301,7 @@ impl ForwardConnectionPool {
     fn get_or_connect(
         &self,
         slot: (u64, usize),
-        connect: impl Future<Output = Result<RequestSender, String>> + Send + 'static,
+        connect: impl Future<Output = Result<RequestSender, ConnectError>> + Send + 'static,
     ) -> SharedConnection {
         let mut pool = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let is_usable = |existing: &&SharedConnection| match existing.peek() {
@@ -299,7 +312,7 @@ impl ForwardConnectionPool {
         if let Some(existing) = pool.get(&slot).filter(is_usable) {
             return existing.clone();
         }
-        let connecting = connect.boxed().shared();
+        let connecting = connect.map_err(Arc::new).boxed().shared();
         pool.insert(slot, connecting.clone());
         connecting
     }
@@ -316,22 +329,18 @@ async fn wait_for_successor(mut role: watch::Receiver<RaftRole>, leader: u64) {
 }
 
 /// Connects to `leader`. The connection lasts only while that node leads.
-async fn connect_to_leader<B>(raft: &Raft, leader: u64) -> Result<SendRequest<B>, String>
+async fn connect_to_leader<B>(raft: &Raft, leader: u64) -> Result<SendRequest<B>, ConnectError>
 where
     B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>>
         + Send
         + Unpin
         + 'static,
 {
-    let stream = raft
-        .dial_leader(leader, ALPN)
-        .await
-        .map_err(|error| format_chain(&error))?;
-    http2_handshake(stream).await
+    http2_handshake(raft.dial_leader(leader, ALPN).await?).await
 }
 
 /// Starts HTTP/2 on a connection between nodes.
-async fn http2_handshake<B>(stream: PeerStream) -> Result<SendRequest<B>, String>
+async fn http2_handshake<B>(stream: PeerStream) -> Result<SendRequest<B>, ConnectError>
 where
     B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>>
         + Send
@@ -346,8 +355,7 @@ where
         .initial_stream_window_size(1 << 20)
         .initial_connection_window_size(16 << 20)
         .handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| format_chain(&error))?;
+        .await?;
     tokio::spawn(async move {
         if let Err(error) = connection.await {
             tracing::debug!(%error, "a forwarding connection closed");
@@ -460,7 +468,7 @@ fn to_http2_head(mut head: http::request::Parts) -> Result<http::request::Parts,
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, atomic::AtomicU32};
+    use std::sync::atomic::AtomicU32;
 
     use super::*;
 
@@ -474,8 +482,8 @@ mod tests {
             let mut fail = fail.subscribe();
             pool.get_or_connect((1, 0), async move {
                 attempts.fetch_add(1, Ordering::Relaxed);
-                let failed = fail.wait_for(|fail| *fail).await;
-                Err(format!("no answer, {}", failed.is_ok()))
+                fail.wait_for(|fail| *fail).await.unwrap();
+                Err(DialError::NoNetwork.into())
             })
         };
         let mut waiting = futures_util::future::join_all((0..1000).map(|_| connection()));

@@ -57,16 +57,19 @@ pub(crate) async fn call<Req: Serialize, Resp: DeserializeOwned>(
     }
 }
 
-/// Decodes `body`, runs `handle`, and encodes its result.
-pub(crate) async fn handle_json<Req: DeserializeOwned, Resp: Serialize, F>(
+/// Decodes `body`, runs `handle`, and encodes its result. The caller receives an error as text.
+pub(crate) async fn handle_json<Req: DeserializeOwned, Resp: Serialize, E, F>(
     body: &[u8],
     handle: impl FnOnce(Req) -> F,
 ) -> Result<Vec<u8>, MemberCallError>
 where
-    F: Future<Output = Result<Resp, String>>,
+    E: Into<Box<dyn std::error::Error>>,
+    F: Future<Output = Result<Resp, E>>,
 {
     let request = serde_json::from_slice(body).map_err(call_error)?;
-    let response = handle(request).await.map_err(MemberCallError::Failed)?;
+    let response = handle(request).await;
+    let response =
+        response.map_err(|error| MemberCallError::Failed(format_chain(&*error.into())))?;
     serde_json::to_vec(&response).map_err(call_error)
 }
 

@@ -1,6 +1,6 @@
 //! Routes the [calls](member_call) of other members.
 
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
 
 use futures_util::FutureExt as _;
 
@@ -31,13 +31,14 @@ async fn route(
     match name {
         key_report::CALL_NAME => {
             member_call::handle_json(body, |query| {
-                key_report::local_report(&unsealed.key_reporter, query)
+                key_report::local_report(&unsealed.key_reporter, query).map(Ok::<_, Infallible>)
             })
             .await
         }
         key_proof::CALL_NAME => {
             member_call::handle_json(body, |request| {
                 key_proof::respond(&unsealed.restore_context.prover, request)
+                    .map(Ok::<_, Infallible>)
             })
             .await
         }

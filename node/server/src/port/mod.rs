@@ -361,7 +361,7 @@ impl NodeCluster for NodePort {
             Ok(_) => Err(JoinError::Unavailable(
                 "the feature level has changed; request a new challenge".to_owned(),
             )),
-            Err(reason) => Err(JoinError::Unavailable(reason)),
+            Err(error) => Err(JoinError::Unavailable(format_chain(&error))),
         };
         check_level()?;
 
@@ -497,7 +497,9 @@ impl NodeKeyManagement for NodePort {
         let unsealed = self.0.unsealed().ok_or(ClusterError::NotLeader)?;
         let confirmed =
             rotation::discard::confirm_unreadable(&self.0.hsm, &unsealed.cluster, key, deadline);
-        confirmed.await.map_err(ClusterError::Refused)
+        confirmed
+            .await
+            .map_err(|error| ClusterError::Refused(format_chain(&error)))
     }
 
     async fn cancel_seal_key_change(&self) -> Result<Vec<String>, ClusterError> {

@@ -51,13 +51,9 @@ pub(super) async fn inventory(
         .active_core()
         .ok_or(StoreError::Superseded)?;
 
-    let rows = CoreRows::read(&unsealed.raft).map_err(StoreError::Fatal)?;
-    let config = rows.config().map_err(StoreError::Fatal)?;
-    let stored_header = |name| {
-        rows.require(name)
-            .map(value_header)
-            .map_err(StoreError::Fatal)
-    };
+    let rows = CoreRows::read(&unsealed.raft)?;
+    let config = rows.config()?;
+    let stored_header = |name| rows.require(name).map(value_header);
 
     let parts = config.parts();
     let keys: Vec<_> = parts

@@ -89,7 +89,7 @@ enum PolicyChange {
 
 fn run_watchdog(new_threads: &mpsc::Receiver<WatchedThread>) {
     // `thread_priority` sets the policy of the given thread, and then the nice value of the calling one. Its result does not say which step failed, so it is ignored: a thread that could not enter `SCHED_IDLE` stays as it is.
-    let Ok(watchdog_priority) = priority_for_nice(getpriority_process(None).unwrap_or_default())
+    let Some(watchdog_priority) = priority_for_nice(getpriority_process(None).unwrap_or_default())
     else {
         return;
     };

@@ -9,6 +9,17 @@ use thread_priority::{
     thread_native_id, thread_schedule_policy,
 };
 
+/// Why the policy could not be set.
+#[derive(Debug, thiserror::Error)]
+enum SchedulingError {
+    #[error(transparent)]
+    ReadNice(#[from] rustix::io::Errno),
+    #[error("the nice value {0} is out of range")]
+    NiceOutOfRange(i32),
+    #[error("{0:?}")]
+    SetPolicy(thread_priority::Error),
+}
+
 /// Sets the policy of the calling thread and of all threads that it starts, unless the operator chose another policy.
 pub(crate) fn use_batch_scheduling() {
     if !matches!(
@@ -17,26 +28,27 @@ pub(crate) fn use_batch_scheduling() {
     ) {
         return;
     }
-    let nice = getpriority_process(None).map_err(|error| error.to_string());
-    let result = nice.and_then(priority_for_nice).and_then(|priority| {
-        let batch = ThreadSchedulePolicy::Normal(Batch);
-        set_thread_priority_and_policy(thread_native_id(), priority, batch)
-            .map_err(|error| format!("{error:?}"))
-    });
-    if let Err(error) = result {
+    if let Err(error) = set_batch_policy() {
         // A sandbox may forbid it. The server is then slower, but still correct.
         tracing::info!(%error, "SCHED_BATCH could not be set");
     }
 }
 
+fn set_batch_policy() -> Result<(), SchedulingError> {
+    let nice = getpriority_process(None)?;
+    let priority = priority_for_nice(nice).ok_or(SchedulingError::NiceOutOfRange(nice))?;
+    let batch = ThreadSchedulePolicy::Normal(Batch);
+    set_thread_priority_and_policy(thread_native_id(), priority, batch)
+        .map_err(SchedulingError::SetPolicy)
+}
+
 /// Returns the priority that preserves the nice value `nice` (-20 to 19). `thread_priority` maps priorities 0 to 99 onto nice values, and always sets one together with the policy.
-pub(super) fn priority_for_nice(nice: i32) -> Result<ThreadPriority, String> {
+pub(super) fn priority_for_nice(nice: i32) -> Option<ThreadPriority> {
     // Take the middle of the priorities that map to `nice`, because the crate computes with floats.
     let from_top = ((nice + 20) * 99 + 49) / 39;
-    let value = u8::try_from(99 - from_top.min(99)).map_err(|error| error.to_string())?;
-    Ok(ThreadPriority::Crossplatform(
-        ThreadPriorityValue::try_from(value)?,
-    ))
+    let value = u8::try_from(99 - from_top.min(99)).ok()?;
+    let value = ThreadPriorityValue::try_from(value).ok()?;
+    Some(ThreadPriority::Crossplatform(value))
 }
 
 #[cfg(test)]

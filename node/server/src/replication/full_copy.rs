@@ -176,7 +176,7 @@ impl<'c> FullCopy<'c> {
     async fn core_parameters(&self, at: &Point) -> Result<Vec<Op>, String> {
         let dr = self.dr;
         // First: whatever is read later is as old, or the command fails.
-        let rows = CoreRows::read(&dr.cluster.raft)?;
+        let rows = CoreRows::read(&dr.cluster.raft).map_err(error_text)?;
         self.served.keys.catch_up().await.map_err(error_text)?;
         self.check_seal_key()?;
         let is_first = Position::load(&dr.cluster.raft).await?.is_none();

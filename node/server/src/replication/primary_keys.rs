@@ -47,11 +47,14 @@ pub(super) async fn export(
         .await
         .map_err(error_text)?;
     let state = ReplicationState::of(&keyring).map_err(error_text)?;
-    let rows = CoreRows::read(&key_store.raft)?;
-    let config = rows.config()?;
+    let rows = CoreRows::read(&key_store.raft).map_err(error_text)?;
+    let config = rows.config().map_err(error_text)?;
     let record = key_store
         .hsm
-        .unwrap_core(RECOVERY_KEY, rows.require(RECOVERY_KEY)?)
+        .unwrap_core(
+            RECOVERY_KEY,
+            rows.require(RECOVERY_KEY).map_err(error_text)?,
+        )
         .await;
     let mut record = record.map_err(error_text)?;
     if record.len() == RECOVERY_KEY_LEN {
@@ -168,7 +171,7 @@ impl PrimaryKeys {
         key_store: &KeyStore,
         rows: &CoreRows,
     ) -> Result<Vec<(&'static str, Vec<u8>)>, String> {
-        let config = rows.config()?;
+        let config = rows.config().map_err(error_text)?;
         if self.message.shares == 0 || needs_own_shares(&config) {
             return Ok(Vec::new());
         }
@@ -179,7 +182,10 @@ impl PrimaryKeys {
         let _turn = key_store.update_lock.lock().await;
         let own = key_store
             .hsm
-            .unwrap_core(RECOVERY_KEY, rows.require(RECOVERY_KEY)?)
+            .unwrap_core(
+                RECOVERY_KEY,
+                rows.require(RECOVERY_KEY).map_err(error_text)?,
+            )
             .await;
         if constant_time_eq(&own.map_err(error_text)?, &self.recovery_key)
             && config.recovery() == recovery
@@ -201,7 +207,7 @@ impl PrimaryKeys {
 
     /// [`PrimaryKeys::recovery_rows`] as conditional operations.
     pub(super) async fn recovery_ops(&self, key_store: &KeyStore) -> Result<Vec<Op>, String> {
-        let rows = CoreRows::read(&key_store.raft)?;
+        let rows = CoreRows::read(&key_store.raft).map_err(error_text)?;
         let puts = self.recovery_rows(key_store, &rows).await?;
         let checks = puts.iter().map(|(name, _)| *name).collect();
         Ok(rows.ops(CoreRowChange {

@@ -79,10 +79,7 @@ pub(crate) fn is_disabled() -> bool {
 }
 
 /// Handles the leader's call.
-pub(crate) async fn respond(
-    prover: &KeyProver,
-    request: KeyProofRequest,
-) -> Result<KeyProofResponse, String> {
+pub(crate) async fn respond(prover: &KeyProver, request: KeyProofRequest) -> KeyProofResponse {
     let failures = match SealBundle::parse(request.bundle.as_bytes()) {
         Ok(bundle) => prove(prover, &bundle, &request.needs).await.err(),
         Err(error) => Some(vec![KeyProofFailure {
@@ -90,9 +87,9 @@ pub(crate) async fn respond(
             is_transient: false,
         }]),
     };
-    Ok(KeyProofResponse {
+    KeyProofResponse {
         failures: failures.unwrap_or_default(),
-    })
+    }
 }
 
 /// Opens `bundle` and the keys of `wrappings` as after a restart. Returns a handle that uses the snapshot's seal keys.

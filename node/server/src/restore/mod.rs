@@ -26,6 +26,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use strongroom_base::errors::format_chain;
 use strongroom_core::{
     ports::{BodyStream, ClusterError, SnapshotError},
     restore::{RestoreOptions, SnapshotReport},
@@ -183,7 +184,8 @@ async fn agree_on_level<'r>(
 ) -> Result<Option<FeatureLevelAgreement<'r>>, SnapshotError> {
     let level = candidate.bundle.config.level();
     let active = CoreRows::read(&cluster.raft).and_then(|rows| rows.config());
-    if level <= active.map_err(unavailable)?.level() {
+    let active = active.map_err(|error| unavailable(format_chain(&error)))?;
+    if level <= active.level() {
         return Ok(None);
     }
     match FeatureLevelAgreement::reach(cluster, level).await {

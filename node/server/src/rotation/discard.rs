@@ -4,10 +4,13 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 use sha2::{Digest as _, Sha256};
-use strongroom_raft::{Raft, RaftMemberStatus};
+use strongroom_raft::{Raft, RaftMemberStatus, StateError};
 use strongroom_seal::hsm::Hsm;
 
-use crate::{handles::NodeClusterHandle, keys::core_rows::error_text, net::member_call};
+use crate::{
+    handles::NodeClusterHandle,
+    net::member_call::{self, MemberCallError},
+};
 
 /// The name of the call between members.
 pub(crate) const CALL_NAME: &str = "stored-value";
@@ -15,14 +18,32 @@ pub(crate) const CALL_NAME: &str = "stored-value";
 /// The SHA-256 of a node's copy of a value, and whether the node certainly lacks its seal key. Sent between members as a JSON array.
 type StoredValueReport = (Vec<u8>, bool);
 
+/// Why a value is not confirmed as unreadable, and must be kept.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DiscardError {
+    #[error(transparent)]
+    Read(#[from] StateError),
+    #[error("it has no such value")]
+    NoValue,
+    #[error("checking whether {name} can read the value failed")]
+    NoReport {
+        name: String,
+        source: MemberCallError,
+    },
+    #[error("{name} has a different copy of the value; run `operator raft verify`")]
+    DifferentCopy { name: String },
+    #[error("{name} may still have the value's seal key; transfer leadership to it")]
+    MayHaveKey { name: String },
+}
+
 /// This node's report on the value under the stored `key`.
 pub(crate) async fn local_report(
     raft: &Raft,
     hsm: &Hsm,
     key: Vec<u8>,
-) -> Result<StoredValueReport, String> {
-    let stored = raft.get_at(raft.state().restores(), &key).await;
-    let (_, value) = stored.map_err(error_text)?.ok_or("it has no such value")?;
+) -> Result<StoredValueReport, DiscardError> {
+    let stored = raft.get_at(raft.state().restores(), &key).await?;
+    let (_, value) = stored.ok_or(DiscardError::NoValue)?;
     Ok((Sha256::digest(&value).to_vec(), hsm.lacks_key_for(&value)))
 }
 
@@ -32,7 +53,7 @@ pub(crate) async fn confirm_unreadable(
     cluster: &NodeClusterHandle,
     key: &[u8],
     deadline: Instant,
-) -> Result<(), String> {
+) -> Result<(), DiscardError> {
     let (digest, lacks_key) = &local_report(&cluster.raft, hsm, key.to_vec()).await?;
     let check_member = |member: RaftMemberStatus| async move {
         let name = member.info.name;
@@ -43,18 +64,17 @@ pub(crate) async fn confirm_unreadable(
             &key,
             deadline,
         );
-        match report.await {
-            Err(error) => Err(format!(
-                "checking whether {name} can read the value failed: {error}"
-            )),
-            Ok((member_digest, _)) if member_digest != *digest => Err(format!(
-                "{name} has a different copy of the value; run `operator raft verify`"
-            )),
-            Ok((_, false)) if *lacks_key => Err(format!(
-                "{name} may still have the value's seal key; transfer leadership to it"
-            )),
-            Ok(_) => Ok(()),
+        let (member_digest, member_lacks_key) = match report.await {
+            Ok(report) => report,
+            Err(source) => return Err(DiscardError::NoReport { name, source }),
+        };
+        if member_digest != *digest {
+            return Err(DiscardError::DifferentCopy { name });
         }
+        if *lacks_key && !member_lacks_key {
+            return Err(DiscardError::MayHaveKey { name });
+        }
+        Ok(())
     };
 
     let members = cluster.raft.status().members.into_iter();

@@ -25,8 +25,7 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Returns the active level and the levels that each member currently reports. Works on any node.
 pub(crate) async fn status(raft: &Raft) -> Result<FeatureLevels, ClusterError> {
-    let config = CoreRows::read(raft).and_then(|rows| rows.config());
-    let active = config.map_err(ClusterError::Unavailable)?.level();
+    let active = CoreRows::read(raft)?.config()?.level();
     Ok(query_members(raft, active, raft.status().members).await)
 }
 
@@ -95,8 +94,8 @@ pub(crate) async fn raise(
     level: u32,
     deadline: Instant,
 ) -> Result<FeatureLevels, ClusterError> {
-    let rows = CoreRows::read(&cluster.raft).map_err(ClusterError::Unavailable)?;
-    let config = rows.config().map_err(ClusterError::Unavailable)?;
+    let rows = CoreRows::read(&cluster.raft)?;
+    let config = rows.config()?;
     let active = config.level();
     if level < active {
         return Err(ClusterError::Refused(format!(
@@ -108,13 +107,13 @@ pub(crate) async fn raise(
     }
 
     let agreement = FeatureLevelAgreement::reach(cluster, level).await?;
-    if let Err(reason) = rows
+    if let Err(error) = rows
         .put_config(&cluster.raft, &config.at_level(level))
         .await
     {
         // After a leadership change, the new leader either finds the level raised or raises it.
         agreement.ensure_still_leader()?;
-        return Err(ClusterError::Unavailable(reason));
+        return Err(error.into());
     }
     drop(agreement);
     fail_point("feature-level-raised");

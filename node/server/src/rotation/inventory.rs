@@ -98,15 +98,15 @@ impl ClusterKeyView {
         let state = raft.state();
         let is_restoring = state.staged_restore().is_some();
         let restores = state.restores();
-        let rows = CoreRows::read(raft).map_err(StoreError::Fatal)?;
+        let rows = CoreRows::read(raft)?;
         let index = raft.mod_index(&core_key(SEAL_CONFIG)).await;
         let core = [ROOT_KEY, RECOVERY_KEY, KEYRING].into_iter();
         let members = raft.status().members.into_iter();
         Ok(Self {
-            config: rows.config().map_err(StoreError::Fatal)?,
+            config: rows.config()?,
             config_index: index.map_err(adapters::state_error)?.unwrap_or_default(),
             restores,
-            intent: rows.intent().map_err(StoreError::Fatal)?,
+            intent: rows.intent()?,
             core_versions: core
                 .filter_map(|name| wrapped_by(rows.require(name).ok()?))
                 .collect(),

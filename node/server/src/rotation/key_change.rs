@@ -14,6 +14,7 @@ use strongroom_seal::{
 };
 
 use super::{
+    error::RotationStepError,
     key_report::{
         KeyReportQuery, KeyReporter, MemberKeyReport, collect_reports, format_configured_labels,
         format_labels,
@@ -23,7 +24,7 @@ use super::{
 use crate::{
     keys::{
         bundle::SEAL_INTENT,
-        core_rows::{COMMIT_TIMEOUT, CoreRowChange, CoreRows, error_text},
+        core_rows::{COMMIT_TIMEOUT, CoreRowChange, CoreRowError, CoreRows},
     },
     net::member_call::MemberCallError,
 };
@@ -46,7 +47,7 @@ pub(super) async fn plan_next_step(
     reporter: &KeyReporter,
     rows: &CoreRows,
     config: &SealConfig,
-) -> Result<Option<KeyChangeStep>, String> {
+) -> Result<Option<KeyChangeStep>, RotationStepError> {
     let hsm = &reporter.host.hsm;
     let configured = hsm.configured_keys();
     if config.is_as_configured(&configured)
@@ -57,7 +58,7 @@ pub(super) async fn plan_next_step(
     }
 
     // Every member must be configured for the new keys, and must open each rewrapped part.
-    let rewrapped = hsm.rewrap_active_key(config).await.map_err(error_text)?;
+    let rewrapped = hsm.rewrap_active_key(config).await?;
     let changed = rewrapped.iter().flat_map(SealConfig::active_parts);
     let is_changed = |part: &&SealKey| config.active_parts().all(|old| old.kept != part.kept);
     let query = KeyReportQuery {
@@ -91,7 +92,7 @@ pub(super) async fn plan_next_step(
         tracing::info!("the seal key is now protected by the configured seal");
         return Ok(Some(KeyChangeStep::Rewrapped));
     }
-    let intent = hsm.plan_configured(config).await.map_err(error_text)?;
+    let intent = hsm.plan_configured(config).await?;
     Ok(intent.map(|intent| KeyChangeStep::Intent(Box::new(intent))))
 }
 
@@ -130,17 +131,14 @@ pub(super) async fn drop_pending_key(
     raft: &Raft,
     rows: &CoreRows,
     config: &SealConfig,
-) -> Result<(), String> {
+) -> Result<(), CoreRowError> {
     let mut change = CoreRowChange {
         checks: vec![SEAL_CONFIG, SEAL_INTENT],
         puts: Vec::new(),
         deletes: vec![SEAL_INTENT],
     };
     if config.prepared().is_some() {
-        let json = config
-            .with_prepared_key_abandoned()
-            .to_json()
-            .map_err(error_text)?;
+        let json = config.with_prepared_key_abandoned().to_json()?;
         change.puts.push((SEAL_CONFIG, json));
     }
     rows.commit(raft, change, &RequestId::random(), COMMIT_TIMEOUT)
@@ -159,10 +157,10 @@ pub(crate) async fn cancel(rotation: &SealKeyRotation) -> Result<Vec<String>, Cl
             break;
         }
     }
-    outcome.map_err(ClusterError::Unavailable)
+    Ok(outcome?)
 }
 
-async fn try_cancel(rotation: &SealKeyRotation) -> Result<Vec<String>, String> {
+async fn try_cancel(rotation: &SealKeyRotation) -> Result<Vec<String>, CoreRowError> {
     let rows = CoreRows::read(&rotation.cluster.raft)?;
     let config = rows.config()?;
 

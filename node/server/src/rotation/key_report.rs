@@ -11,11 +11,12 @@ use std::{
 
 use futures_util::future::{join, join_all, join3};
 use serde::{Deserialize, Serialize};
+use strongroom_base::errors::format_chain;
 use strongroom_core::snapshot_auto;
 use strongroom_raft::RaftMemberStatus;
 use strongroom_seal::{
     config::SealKey,
-    hsm::Hsm,
+    hsm::{Hsm, HsmError},
     physical::{ConfiguredKey, PhysicalKeyName},
 };
 use tokio::sync::Mutex;
@@ -128,8 +129,7 @@ async fn request_report(
     deadline: Instant,
 ) -> MemberKeyReport {
     let report = if member.raft_id == reporter.cluster.raft_id {
-        let report = local_report(reporter, query.clone()).await;
-        report.map_err(MemberCallError::Failed)
+        Ok(local_report(reporter, query.clone()).await)
     } else {
         member_call::call(
             &reporter.cluster.forwarder,
@@ -207,32 +207,29 @@ impl KeyReporter {
 }
 
 /// Builds this node's report.
-pub(crate) async fn local_report(
-    reporter: &KeyReporter,
-    query: KeyReportQuery,
-) -> Result<KeyReport, String> {
+pub(crate) async fn local_report(reporter: &KeyReporter, query: KeyReportQuery) -> KeyReport {
     let unproven =
         match tokio::time::timeout(PROOF_TIMEOUT, prove_parts(&reporter.host.hsm, &query.prove))
             .await
         {
-            Ok(proved) => proved.err(),
+            Ok(proved) => proved.err().map(|error| format_chain(&error)),
             Err(_elapsed) => Some("its seal did not respond in time".to_owned()),
         };
     let details = match query.details_at {
         Some(index) => Some(collect_details(reporter, index).await),
         None => None,
     };
-    Ok(KeyReport {
+    KeyReport {
         configured: reporter.host.hsm.configured_keys(),
         stored: stored_keys(reporter),
         unproven,
         details,
-    })
+    }
 }
 
-async fn prove_parts(hsm: &Hsm, parts: &[SealKey]) -> Result<(), String> {
+async fn prove_parts(hsm: &Hsm, parts: &[SealKey]) -> Result<(), HsmError> {
     for part in parts {
-        hsm.prove_part(part).await.map_err(error_text)?;
+        hsm.prove_part(part).await?;
     }
     Ok(())
 }

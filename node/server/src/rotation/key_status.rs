@@ -38,9 +38,9 @@ pub(crate) async fn cluster_keys(rotation: &SealKeyRotation) -> Result<ClusterKe
         return Err(StoreError::Superseded.into());
     };
     let members = rotation.reporter.collect_basic_reports().await;
-    let rows = CoreRows::read(&rotation.cluster.raft).map_err(StoreError::Fatal)?;
-    let config = rows.config().map_err(StoreError::Fatal)?;
-    let intent = rows.intent().map_err(StoreError::Fatal)?;
+    let rows = CoreRows::read(&rotation.cluster.raft)?;
+    let config = rows.config()?;
+    let intent = rows.intent()?;
 
     let mut behind = members_recorded_as_behind(&rotation.key_store, &rotation.serving).await?;
     for member in members.iter().filter(|member| is_behind(member, &config)) {
@@ -132,8 +132,7 @@ async fn members_recorded_as_behind(
 ) -> Result<Vec<String>, StorageError> {
     let active_core = serving.active_core().ok_or(StoreError::Superseded)?;
     // Use the configuration in the state, whose keys this node may not have opened yet.
-    let config = CoreRows::read(&key_store.raft).and_then(|rows| rows.config());
-    let config = config.map_err(StoreError::Fatal)?;
+    let config = CoreRows::read(&key_store.raft)?.config()?;
     if config.has_initial_keys() {
         return Ok(Vec::new());
     }

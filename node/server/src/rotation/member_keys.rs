@@ -14,11 +14,12 @@ use strongroom_core::{
 };
 use strongroom_raft::Raft;
 
+use super::error::RotationStepError;
 use crate::{
     handles::{ActiveCore, HostHandle, KeyStore, NodeClusterHandle},
     keys::{
         bundle::RECOVERY_KEY,
-        core_rows::{COMMIT_TIMEOUT, CoreRows, error_text},
+        core_rows::{COMMIT_TIMEOUT, CoreRows},
     },
 };
 
@@ -51,7 +52,7 @@ pub(super) async fn publish_key_record(
     key_store: &KeyStore,
     active_core: &ActiveCore,
     last_key_search: &mut Instant,
-) -> Result<(), String> {
+) -> Result<(), RotationStepError> {
     let bundle = key_store.bundle.load_full();
     let config = bundle.config.clone();
     let storage = active_core.core.storage();
@@ -77,7 +78,7 @@ pub(super) async fn publish_key_record(
         let _guard = key_store.update_lock.lock().await;
         // Newer keys may have been opened while waiting for the lock.
         let newest = key_store.bundle.load_full();
-        host.hsm.reopen(&newest.config).await.map_err(error_text)?;
+        host.hsm.reopen(&newest.config).await?;
     }
 
     let record = MemberKeyRecord {
@@ -89,20 +90,19 @@ pub(super) async fn publish_key_record(
         rekeys: config.rekeys(),
         seals: host.hsm.seals(),
     };
-    if previous.map_err(error_text)? == record {
+    if previous? == record {
         return Ok(());
     }
 
-    let json = serde_json::to_vec(&record).map_err(error_text)?;
+    let json = serde_json::to_vec(&record)?;
     let mut batch = Batch::default();
     batch.put(path, json, Layer::Barrier);
     // With a read-set guard, any node can commit this, not only the leader.
     let guarded_storage = storage.guarded(Arc::new(ReadSetGuard::new(Vec::new())));
     let deadline = Instant::now() + COMMIT_TIMEOUT;
-    let committed = guarded_storage
+    guarded_storage
         .commit(batch, &RequestId::random(), deadline)
-        .await;
-    committed.map_err(error_text)?;
+        .await?;
     Ok(())
 }
 
@@ -135,12 +135,12 @@ pub(super) async fn members_not_matching(
 pub(super) async fn load_recovery_key_as_unseal_key(
     raft: &Raft,
     host: &HostHandle,
-) -> Result<bool, String> {
+) -> Result<bool, RotationStepError> {
     if host.config.seal.needs_unseal_keys() {
         let rows = CoreRows::read(raft)?;
         let key = rows.require(RECOVERY_KEY)?;
-        let key = host.hsm.unwrap_core(RECOVERY_KEY, key).await;
-        return Ok(host.hsm.restore_unseal_key(&key.map_err(error_text)?));
+        let key = host.hsm.unwrap_core(RECOVERY_KEY, key).await?;
+        return Ok(host.hsm.restore_unseal_key(&key));
     }
     Ok(true)
 }

@@ -8,6 +8,7 @@
 
 pub(crate) mod cluster_ca;
 pub(crate) mod discard;
+mod error;
 pub(crate) mod failure_log;
 pub(crate) mod feature_level;
 pub(crate) mod inventory;

@@ -37,6 +37,7 @@ use strongroom_seal::{
 
 use super::{
     add_term, change_keyring,
+    error::RotationStepError,
     failure_log::FailureLog,
     key_change::{
         KeyChangeStep, drop_pending_key, is_abandoned, members_failing_proof, plan_next_step,
@@ -49,7 +50,7 @@ use crate::{
     handles::{ActiveCore, KeyStore, NodeClusterHandle},
     keys::{
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT},
-        core_rows::{COMMIT_TIMEOUT, CoreRowChange, CoreRows, error_text},
+        core_rows::{COMMIT_TIMEOUT, CoreRowChange, CoreRowError, CoreRows},
         replication::ReplicationState,
     },
     net::cluster_tls,
@@ -96,7 +97,7 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
             Ok(waits_for) => (waits_for, false),
             // A restore has replaced the data in the meantime.
             Err(_) if !active_core.matches_state(&rotation.cluster.raft.state()) => continue,
-            Err(reason) => (Some(reason), true),
+            Err(error) => (Some(format_chain(&error)), true),
         };
         rotation.blocked_reason.store(reason.clone().map(Arc::new));
 
@@ -118,11 +119,10 @@ async fn advance(
     rotation: &SealKeyRotation,
     active_core: &ActiveCore,
     may_inherit_key: &mut bool,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, RotationStepError> {
     let rows = CoreRows::read(&rotation.cluster.raft)?;
     let config = rows.config()?;
-    let recorded = key_history::record(active_core.core.storage(), &config).await;
-    recorded.map_err(error_text)?;
+    key_history::record(active_core.core.storage(), &config).await?;
     let seals = rotation.host.hsm.seals();
 
     // A key is prepared: abandon or activate it.
@@ -135,8 +135,7 @@ async fn advance(
         if is_lost
             || (key.seals() != seals
                 && members_with_other_seals(rotation, active_core, &seals)
-                    .await
-                    .map_err(error_text)?
+                    .await?
                     .is_empty())
             || is_abandoned(&rotation.reporter, &config, key).await
         {
@@ -157,8 +156,7 @@ async fn advance(
 
     // There is no intent yet: record one if the configuration calls for a new key.
     let Some(intent) = intent else {
-        let planned = rotation.host.hsm.plan_next(&config, false).await;
-        let step = match planned.map_err(error_text)? {
+        let step = match rotation.host.hsm.plan_next(&config, false).await? {
             Some(intent) => Some(KeyChangeStep::Intent(Box::new(intent))),
             None => plan_next_step(&rotation.reporter, &rows, &config).await?,
         };
@@ -225,7 +223,7 @@ async fn seal_change_blocker(
     active_core: &ActiveCore,
     config: &SealConfig,
     seals: &[String],
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, StorageError> {
     let host = &rotation.host;
     let allowed = host.seals.borrow().require_feature_level(config.level());
     if let Err(reason) = allowed {
@@ -233,9 +231,7 @@ async fn seal_change_blocker(
     }
 
     if host.hsm.has_other_seals(config) && !host.hsm.is_migration(config) {
-        let differing_members = members_with_other_seals(rotation, active_core, seals)
-            .await
-            .map_err(error_text)?;
+        let differing_members = members_with_other_seals(rotation, active_core, seals).await?;
         if !differing_members.is_empty() {
             return Ok(Some(format!(
                 "the cluster changes to the seals {} when every node is configured for them; \
@@ -254,7 +250,7 @@ async fn abandon(
     rows: &CoreRows,
     config: &SealConfig,
     key: &SealKey,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, RotationStepError> {
     drop_pending_key(raft, rows, config).await?;
     tracing::info!(
         version = key.version,
@@ -271,11 +267,9 @@ async fn activate(
     rows: &CoreRows,
     config: &SealConfig,
     key: &SealKey,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, RotationStepError> {
     if let Some(reason) = key.direct_unsupported_reason()
-        && let Some(user) = seal_wrap::direct_wrap_blocker(&active_core.core)
-            .await
-            .map_err(error_text)?
+        && let Some(user) = seal_wrap::direct_wrap_blocker(&active_core.core).await?
     {
         return Ok(Some(format!(
             "the new seal key cannot be used for direct seal wrap: {reason}; it becomes active \
@@ -283,11 +277,11 @@ async fn activate(
         )));
     }
 
-    let pending_members = members_not_matching(&rotation.key_store, active_core, |member_record| {
-        member_record.prepared == key.version
-    })
-    .await;
-    let mut pending_members = pending_members.map_err(error_text)?;
+    let mut pending_members =
+        members_not_matching(&rotation.key_store, active_core, |member_record| {
+            member_record.prepared == key.version
+        })
+        .await?;
     if !pending_members.is_empty()
         && rotation.host.config.seal.needs_unseal_keys()
         && config.rekeys() > 0
@@ -325,15 +319,13 @@ async fn activate(
 }
 
 /// Wraps the keyring with all seals, if a restore or DR replication stored it while one was unavailable.
-async fn complete_keyring(key_store: &KeyStore, rows: &CoreRows) -> Result<(), String> {
+async fn complete_keyring(key_store: &KeyStore, rows: &CoreRows) -> Result<(), RotationStepError> {
     if !is_partial(rows.require(KEYRING)?) {
         return Ok(());
     }
     let id = RequestId::random();
     let deadline = Instant::now() + COMMIT_TIMEOUT;
-    change_keyring(key_store, &id, deadline, |_| Ok(()))
-        .await
-        .map_err(error_text)
+    Ok(change_keyring(key_store, &id, deadline, |_| Ok(())).await?)
 }
 
 /// Step 1: commits the intent.
@@ -343,8 +335,8 @@ async fn record_intent(
     intent: &SealKey,
     id: &RequestId,
     timeout: Duration,
-) -> Result<(), String> {
-    let json = serde_json::to_vec(intent).map_err(error_text)?;
+) -> Result<(), CoreRowError> {
+    let json = serde_json::to_vec(intent)?;
     let change = CoreRowChange {
         checks: vec![SEAL_CONFIG, SEAL_INTENT],
         puts: vec![(SEAL_INTENT, json)],
@@ -362,7 +354,7 @@ async fn prepare_key(
     rows: &CoreRows,
     config: &SealConfig,
     intent: &SealKey,
-) -> Result<(), String> {
+) -> Result<(), RotationStepError> {
     let mut change = CoreRowChange {
         checks: vec![SEAL_CONFIG, SEAL_INTENT],
         puts: Vec::new(),
@@ -381,22 +373,20 @@ async fn prepare_key(
                 created_ms: Some(clock::now_ms()),
                 ..key
             };
-            let config = config
-                .with_prepared_key(key)
-                .to_json()
-                .map_err(error_text)?;
+            let config = config.with_prepared_key(key).to_json()?;
             change.puts.push((SEAL_CONFIG, config));
             Ok(())
         }
         // The key may have been created; keep the intent, so that the next attempt finds it.
-        Err(error) if is_retryable(&error) => return Err(error_text(error)),
-        Err(error) => Err(error_text(error)),
+        Err(error) if is_retryable(&error) => return Err(error.into()),
+        Err(error) => Err(error),
     };
 
     let committed = rows
         .commit(raft, change, &RequestId::random(), COMMIT_TIMEOUT)
         .await;
-    outcome.and(committed)
+    outcome?;
+    Ok(committed?)
 }
 
 /// Whether the HSM operation may succeed if it is retried later.
@@ -417,7 +407,7 @@ async fn commit_activation(
     active_core: &ActiveCore,
     rows: &CoreRows,
     config: &SealConfig,
-) -> Result<(), String> {
+) -> Result<(), RotationStepError> {
     let (Some(next_key), Some(new_config)) =
         (config.prepared(), config.with_prepared_key_activated())
     else {
@@ -429,43 +419,30 @@ async fn commit_activation(
         let _guard = key_store.update_lock.lock().await;
         // Opening the keys in `rows` would replace the restored ones.
         if !active_core.matches_state(&cluster.raft.state()) {
-            return Err("a restore has replaced the data".to_owned());
+            return Err(RotationStepError::Superseded);
         }
 
-        let new_config = hsm
-            .rewrap_older_keys(&new_config, clock::now_ms())
-            .await
-            .map_err(error_text)?;
-        let (_, mut keyring) = rows
-            .bundle()?
-            .open_with_root_key(hsm)
-            .await
-            .map_err(error_text)?;
+        let new_config = hsm.rewrap_older_keys(&new_config, clock::now_ms()).await?;
+        let (_, mut keyring) = rows.bundle()?.open_with_root_key(hsm).await?;
         let wrapped_recovery_key = rows.require(RECOVERY_KEY)?;
-        let recovery_key = hsm
-            .unwrap_core(RECOVERY_KEY, wrapped_recovery_key)
-            .await
-            .map_err(error_text)?;
+        let recovery_key = hsm.unwrap_core(RECOVERY_KEY, wrapped_recovery_key).await?;
 
-        let root_key = RootKey::generate().map_err(error_text)?;
-        if !ReplicationState::of(&keyring)
-            .map_err(error_text)?
-            .is_secondary()
-        {
-            add_term(active_core, &mut keyring).map_err(error_text)?;
+        let root_key = RootKey::generate()?;
+        if !ReplicationState::of(&keyring)?.is_secondary() {
+            add_term(active_core, &mut keyring)?;
         }
-        let ca = cluster_tls::generate_ca(&cluster.id).map_err(error_text)?;
+        let ca = cluster_tls::generate_ca(&cluster.id)?;
         keyring.prepare_ca(&ca.certificate, &ca.key);
-        let keyring = keyring.encrypt(&root_key).map_err(error_text)?;
+        let keyring = keyring.encrypt(&root_key)?;
 
-        let mut wrapped = vec![(SEAL_CONFIG, new_config.to_json().map_err(error_text)?)];
+        let mut wrapped = vec![(SEAL_CONFIG, new_config.to_json()?)];
         for (name, plaintext) in [
             (ROOT_KEY, root_key.as_ref()),
             (RECOVERY_KEY, &*recovery_key),
             (KEYRING, &keyring),
         ] {
-            let blob = hsm.wrap_core_by(next_key.version, name, plaintext).await;
-            wrapped.push((name, blob.map_err(error_text)?));
+            let blob = hsm.wrap_core_by(next_key.version, name, plaintext).await?;
+            wrapped.push((name, blob));
         }
         CoreRowChange {
             checks: vec![SEAL_CONFIG, ROOT_KEY, RECOVERY_KEY, KEYRING],
@@ -477,7 +454,8 @@ async fn commit_activation(
     rows.commit(&cluster.raft, change, &RequestId::random(), COMMIT_TIMEOUT)
         .await?;
     fail_point("seal-taken-over");
-    active_core.keys.catch_up().await.map_err(error_text)?;
+    let caught_up = active_core.keys.catch_up().await;
+    caught_up.map_err(StorageError::from)?;
     tracing::info!(
         version = next_key.version,
         label = next_key.label,
@@ -503,7 +481,6 @@ pub(crate) async fn request_rotation(
     request_id: &RequestId,
     deadline: Instant,
 ) -> Result<Option<String>, ClusterError> {
-    let unavailable = |reason: String| ClusterError::Unavailable(reason);
     if !rotation.cluster.raft.watch().borrow().is_ready_leader {
         return Err(ClusterError::NotLeader);
     }
@@ -512,12 +489,12 @@ pub(crate) async fn request_rotation(
     let mut version = 0;
     let earlier_outcome = rotation.cluster.raft.outcome(request_id.bytes()).await;
     if earlier_outcome
-        .map_err(|error| unavailable(format_chain(&error)))?
+        .map_err(|error| ClusterError::Unavailable(format_chain(&error)))?
         .is_none()
     {
-        let rows = CoreRows::read(&rotation.cluster.raft).map_err(unavailable)?;
-        let config = rows.config().map_err(unavailable)?;
-        if config.prepared().is_some() || rows.intent().map_err(unavailable)?.is_some() {
+        let rows = CoreRows::read(&rotation.cluster.raft)?;
+        let config = rows.config()?;
+        if config.prepared().is_some() || rows.intent()?.is_some() {
             let reason = "a seal key rotation is already in progress; sys/sealwrap/rewrap shows \
                 its progress, and DELETE sys/rotate/seal cancels it";
             return Err(ClusterError::Refused(reason.to_owned()));
@@ -537,7 +514,7 @@ pub(crate) async fn request_rotation(
         let planned = planned.map_err(|error| {
             let reason = format_chain(&error);
             if is_retryable(&error) {
-                unavailable(reason)
+                ClusterError::Unavailable(reason)
             } else {
                 ClusterError::Refused(reason)
             }
@@ -552,8 +529,7 @@ pub(crate) async fn request_rotation(
                 request_id,
                 COMMIT_TIMEOUT,
             )
-            .await
-            .map_err(unavailable)?;
+            .await?;
         }
     }
 
@@ -563,11 +539,11 @@ pub(crate) async fn request_rotation(
     loop {
         rotation.wakeup.notify_one();
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let rows = CoreRows::read(&rotation.cluster.raft).map_err(unavailable)?;
-        let config = rows.config().map_err(unavailable)?;
+        let rows = CoreRows::read(&rotation.cluster.raft)?;
+        let config = rows.config()?;
         let is_prepared = config.prepared().is_some();
         let blocked_reason = rotation.blocked_reason.load_full();
-        let is_pending = is_prepared || rows.intent().map_err(unavailable)?.is_some();
+        let is_pending = is_prepared || rows.intent()?.is_some();
         match (is_pending, blocked_reason) {
             (false, _)
                 if version > 0 && config.active().is_some_and(|key| key.version >= version) =>

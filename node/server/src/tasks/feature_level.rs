@@ -16,7 +16,7 @@ use strongroom_seal::{
     config::{SealConfig, SealConfigError},
 };
 
-use super::startup_files;
+use super::startup_files::{self, StartupFileError};
 use crate::handles::{KeyStore, ServingHandle};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -37,13 +37,10 @@ struct ConfigVersion {
 }
 
 /// Records `level` in the data directory `dir`. Returns the recorded level, which may be higher.
-pub(crate) async fn record(dir: &Path, level: u32) -> Result<u32, String> {
+pub(crate) async fn record(dir: &Path, level: u32) -> Result<u32, StartupFileError> {
     let dir = dir.to_owned();
     let write = move || strongroom_raft::record_feature_level(&dir, level);
-    let recorded = tokio::task::spawn_blocking(write).await;
-    recorded
-        .map_err(|error| format_chain(&error))?
-        .map_err(|error| format_chain(&error))
+    Ok(tokio::task::spawn_blocking(write).await??)
 }
 
 /// Polls the feature level in the state. Returns only when the node must exit, with the reason.
@@ -52,7 +49,7 @@ pub(crate) async fn follow(
     identity: &strongroom_raft::RaftIdentity,
     key_store: &KeyStore,
     serving: &ServingHandle,
-) -> String {
+) -> SealConfigError {
     let key = core_key(SEAL_CONFIG);
     // The version of the seal configuration that `level` was read from.
     let mut last_seen: Option<ConfigVersion> = None;
@@ -66,7 +63,10 @@ pub(crate) async fn follow(
         if previous_scrubs != scrubs
             && let Err(error) = startup_files::rewrite(dir, identity, key_store, serving).await
         {
-            tracing::warn!(%error, "node.json and seal.json were not rewritten after the scrub");
+            tracing::warn!(
+                error = %format_chain(&error),
+                "node.json and seal.json were not rewritten after the scrub"
+            );
         }
 
         let restores = key_store.raft.state().restores();
@@ -80,7 +80,7 @@ pub(crate) async fn follow(
                     level = config.level();
                 }
                 Err(error @ (SealConfigError::Level { .. } | SealConfigError::Format { .. })) => {
-                    return error.to_string();
+                    return error;
                 }
                 // The keyring task reports these.
                 Err(SealConfigError::Parse(_) | SealConfigError::Content(_)) => {}
@@ -102,10 +102,12 @@ pub(crate) async fn follow(
                 }
                 key_store.raft.set_recorded_level(recorded);
             }
-            Err(error) if error == last_error => {}
             Err(error) => {
-                tracing::error!(%error, level, "recording the feature level failed; retrying");
-                last_error = error;
+                let error = format_chain(&error);
+                if error != last_error {
+                    tracing::error!(%error, level, "recording the feature level failed; retrying");
+                    last_error = error;
+                }
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;

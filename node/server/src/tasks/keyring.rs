@@ -13,12 +13,26 @@ use crate::{
     handles::{HostHandle, KeyStore, ServingHandle},
     keys::{
         NodeKeys,
-        bundle::{BundleError, SealBundle},
+        bundle::{BundleError, OpenKeyringError, SealBundle},
     },
+    net::cluster_tls::ClusterTlsError,
 };
 
 /// How often the state is polled for new keys; [`NodeKeys::refresh_requested`] ends the wait early.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Why this node cannot switch to the keys in the state. It reports that in `sys/seal-status`, and retries.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum LoadKeysError {
+    #[error(transparent)]
+    Read(#[from] BundleError),
+    #[error("the restored data contains no keys")]
+    Missing,
+    #[error(transparent)]
+    Decrypt(#[from] OpenKeyringError),
+    #[error(transparent)]
+    ClusterCas(#[from] ClusterTlsError),
+}
 
 /// Follows the keys in the state. Never returns: the caller drops it when a restore replaces the data.
 pub(crate) async fn follow(
@@ -36,7 +50,7 @@ pub(crate) async fn follow(
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
 
-        let Err(reason) = load_newer_keys(host, key_store, seal_key_wakeup, keys).await else {
+        let Err(error) = load_newer_keys(host, key_store, seal_key_wakeup, keys).await else {
             if last_error.take().is_some() {
                 serving.unavailable_reason.store(None);
                 key_store.are_stale.store(false, Ordering::Relaxed);
@@ -46,6 +60,7 @@ pub(crate) async fn follow(
         };
 
         key_store.are_stale.store(true, Ordering::Relaxed);
+        let reason = describe_failure(&error);
         if last_error.as_ref() != Some(&reason) {
             tracing::error!("{reason}");
             serving
@@ -57,24 +72,28 @@ pub(crate) async fn follow(
     }
 }
 
+fn describe_failure(error: &LoadKeysError) -> String {
+    let cause = format_chain(error);
+    // If storage cannot be read, it is unknown whether there are new keys.
+    if matches!(error, LoadKeysError::Read(BundleError::State(_))) {
+        return cause;
+    }
+    format!("the cluster's keys were rotated; decrypting the new keys: {cause}")
+}
+
 /// Switches to the keys in the state if they are newer than those in use.
 async fn load_newer_keys(
     host: &HostHandle,
     key_store: &KeyStore,
     seal_key_wakeup: &Notify,
     keys: &NodeKeys,
-) -> Result<(), String> {
-    let describe_failure = |reason: String| {
-        format!("the cluster's keys were rotated; decrypting the new keys: {reason}")
-    };
-
+) -> Result<(), LoadKeysError> {
     let _guard = key_store.update_lock.lock().await;
     let current = key_store.bundle.load_full();
     let stored = match SealBundle::from_state(&key_store.raft.state()) {
         // The node is stopping.
         Err(BundleError::State(StateError::Closed)) => return Ok(()),
-        Err(error @ BundleError::State(_)) => return Err(format_chain(&error)),
-        stored => stored.map_err(|error| describe_failure(format_chain(&error)))?,
+        stored => stored?,
     };
     let is_newer = |stored: &SealBundle| {
         stored.restores == current.restores
@@ -84,16 +103,12 @@ async fn load_newer_keys(
         return Ok(());
     };
 
-    let keyring = newer.open(&host.hsm).await;
-    let keyring = keyring.map_err(|error| describe_failure(format_chain(&error)))?;
+    let keyring = newer.open(&host.hsm).await?;
     if newer.config != current.config {
         // The cached data keys were wrapped with another seal key.
         keys.wrapper.clear().await;
     }
-    key_store
-        .identity
-        .reload_cas(&keyring)
-        .map_err(|error| describe_failure(format_chain(&error)))?;
+    key_store.identity.reload_cas(&keyring)?;
 
     let term = keyring.active_term();
     keys.replace(keyring, &newer);

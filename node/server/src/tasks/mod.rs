@@ -7,7 +7,7 @@ mod keyring;
 pub(crate) mod readiness;
 pub(crate) mod seal_failover;
 pub(crate) mod serving;
-mod startup_files;
+pub(crate) mod startup_files;
 pub(crate) mod sweep;
 mod transfer;
 pub(crate) mod unseal_trial;

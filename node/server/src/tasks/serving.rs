@@ -19,7 +19,7 @@ use strongroom_raft::Raft;
 use strongroom_seal::keyring::Keyring;
 use tokio::sync::Notify;
 
-use super::keyring;
+use super::keyring::{self, LoadKeysError};
 use crate::{
     backup::continuous,
     cluster::staging::RestoreCoordinator,
@@ -27,8 +27,7 @@ use crate::{
     keys::{
         NodeKeys,
         adapters::{BarrierPort, SealWrapPort, StorePort},
-        bundle::SealBundle,
-        core_rows::error_text,
+        bundle::{OpenKeyringError, SealBundle},
         encryption_counter::EncryptionCounter,
         kms,
     },
@@ -210,23 +209,14 @@ async fn wait_for_catch_up(serving: &ServingHandle, restores: u64) -> CatchUp {
 
 /// Decrypts the keys in the state with the HSM, retrying until it succeeds.
 async fn decrypt_newest_keys(supervisor: &CoreSupervisor) -> (Arc<SealBundle>, Keyring) {
-    let state = supervisor.cluster.raft.state();
     let mut delay = MIN_RETRY_DELAY;
     loop {
-        let reason = match SealBundle::from_state(&state).map(|stored| stored.map(Arc::new)) {
-            Ok(Some(bundle)) => {
-                match decrypt_restored_keys(&supervisor.key_store, &supervisor.restorer, &bundle)
-                    .await
-                {
-                    Ok(keyring) => {
-                        supervisor.serving.unavailable_reason.store(None);
-                        return (bundle, keyring);
-                    }
-                    Err(reason) => reason,
-                }
+        let error = match decrypt_restored_keys(&supervisor.key_store, &supervisor.restorer).await {
+            Ok(decrypted) => {
+                supervisor.serving.unavailable_reason.store(None);
+                return decrypted;
             }
-            Ok(None) => "the restored data contains no keys".to_owned(),
-            Err(error) => format_chain(&error),
+            Err(error) => error,
         };
 
         // From here on it may take a long time, so requests are rejected instead of held.
@@ -234,7 +224,10 @@ async fn decrypt_newest_keys(supervisor: &CoreSupervisor) -> (Arc<SealBundle>, K
             .serving
             .rebuilding
             .store(false, Ordering::Release);
-        let reason = format!("decrypting the keys of the restored data: {reason}");
+        let reason = format!(
+            "decrypting the keys of the restored data: {}",
+            format_chain(&error)
+        );
         let previous = supervisor
             .serving
             .unavailable_reason
@@ -252,20 +245,19 @@ async fn decrypt_newest_keys(supervisor: &CoreSupervisor) -> (Arc<SealBundle>, K
 async fn decrypt_restored_keys(
     key_store: &KeyStore,
     restorer: &RestoreCoordinator,
-    bundle: &Arc<SealBundle>,
-) -> Result<Keyring, String> {
+) -> Result<(Arc<SealBundle>, Keyring), LoadKeysError> {
+    let bundle = SealBundle::from_state(&key_store.raft.state())?.map(Arc::new);
+    let bundle = bundle.ok_or(LoadKeysError::Missing)?;
+
     let _guard = key_store.update_lock.lock().await;
     let opened = key_store.hsm.open_restored(&bundle.config).await;
-    opened.map_err(error_text)?;
-    let keyring = bundle.open(&key_store.hsm).await.map_err(error_text)?;
-    key_store
-        .identity
-        .reload_cas(&keyring)
-        .map_err(error_text)?;
+    opened.map_err(OpenKeyringError::Hsm)?;
+    let keyring = bundle.open(&key_store.hsm).await?;
+    key_store.identity.reload_cas(&keyring)?;
     restorer.unseal_keys.cancel();
     // Store it while `update_lock` is held, because the next holder may open the keys in `key_store.bundle`.
-    key_store.bundle.store(Arc::clone(bundle));
-    Ok(keyring)
+    key_store.bundle.store(Arc::clone(&bundle));
+    Ok((bundle, keyring))
 }
 
 fn build_core(

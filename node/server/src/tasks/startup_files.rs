@@ -2,13 +2,23 @@
 
 use std::path::Path;
 
-use strongroom_base::errors::format_chain;
-use strongroom_raft::RaftIdentity;
+use strongroom_raft::{IdentityError, RaftIdentity};
 
 use crate::{
     handles::{KeyStore, ServingHandle},
-    keys::bundle::SealBundle,
+    keys::bundle::{BundleError, SealBundle},
 };
+
+/// Why `node.json` or `seal.json` could not be written.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StartupFileError {
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error(transparent)]
+    Bundle(#[from] BundleError),
+    #[error(transparent)]
+    Thread(#[from] tokio::task::JoinError),
+}
 
 /// Rewrites both files. Only the task that records the feature level may call this, because it is the other writer of `node.json`.
 pub(super) async fn rewrite(
@@ -16,7 +26,7 @@ pub(super) async fn rewrite(
     identity: &RaftIdentity,
     key_store: &KeyStore,
     serving: &ServingHandle,
-) -> Result<(), String> {
+) -> Result<(), StartupFileError> {
     // Every other writer of `seal.json` holds `update_lock`, or runs while the node does not serve.
     let guard = key_store.update_lock.try_lock();
     let bundle = if guard.is_ok() && serving.active_core().is_some() {
@@ -29,15 +39,12 @@ pub(super) async fn rewrite(
     let identity = identity.clone();
     let level = key_store.raft.recorded_level();
     let write = move || {
-        identity
-            .rewrite(&dir, level)
-            .map_err(|error| format_chain(&error))?;
+        identity.rewrite(&dir, level)?;
         let stored = SealBundle::load(&dir).ok().flatten();
         match bundle.filter(|bundle| stored.is_none_or(|stored| stored.index <= bundle.index)) {
-            Some(bundle) => bundle.save(&dir).map_err(|error| format_chain(&error)),
+            Some(bundle) => Ok(bundle.save(&dir)?),
             None => Ok(()),
         }
     };
-    let written = tokio::task::spawn_blocking(write).await;
-    written.map_err(|error| format_chain(&error))?
+    tokio::task::spawn_blocking(write).await?
 }

@@ -19,16 +19,44 @@ const MAX_RETRIES: u8 = 2;
 
 type ShareBytes = Zeroizing<Vec<u8>>;
 
+/// Why the shares yield no key. No text contains any part of a share.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ReadSharesError {
+    #[error("the unseal keys cannot be read")]
+    Read(#[from] io::Error),
+    #[error(
+        "the unseal keys cannot be read: standard input is the snapshot, and there is no terminal"
+    )]
+    NoTerminal,
+    #[error(
+        "too few unseal keys: the snapshot needs {threshold}, one on each line, and standard input \
+         has {provided}"
+    )]
+    TooFew { threshold: u8, provided: usize },
+    #[error("unseal key {number} {mistake}")]
+    Mistyped { number: u8, mistake: ShareMistake },
+    #[error("the unseal keys do not open the snapshot: they are not shares of one key")]
+    NotOneKey,
+}
+
+/// What is wrong with one share. At a prompt, the operator may type it again.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ShareMistake {
+    #[error("was already provided")]
+    Duplicate,
+    #[error("is not valid: it must be {len} bytes in base64 or hexadecimal")]
+    Invalid { len: usize },
+}
+
 /// Reads `threshold` shares and combines them.
-pub(super) fn read_and_combine(threshold: u8, snapshot: &File) -> Result<SecretBytes, String> {
+pub(super) fn read_and_combine(
+    threshold: u8,
+    snapshot: &File,
+) -> Result<SecretBytes, ReadSharesError> {
     // Bypass `Stdin`: its buffer is never zeroized, and another thread may hold its lock.
-    let input = io::stdin().as_fd().try_clone_to_owned();
-    let mut input = File::from(input.map_err(|error| read_error_message(&error))?);
+    let mut input = File::from(io::stdin().as_fd().try_clone_to_owned()?);
     if is_same_file(&input, snapshot) {
-        File::open("/dev/tty").map_err(|_| {
-            "the unseal keys cannot be read: standard input is the snapshot, and there is no \
-             terminal"
-        })?;
+        File::open("/dev/tty").map_err(|_| ReadSharesError::NoTerminal)?;
     } else if !input.is_terminal() {
         return collect_shares(threshold, 0, |_, _| read_line(&mut input));
     }
@@ -48,10 +76,6 @@ fn is_same_file(first: &File, second: &File) -> bool {
             .map(|metadata| (metadata.dev(), metadata.ino()))
     };
     id(first).is_some_and(|first| Some(first) == id(second))
-}
-
-fn read_error_message(error: &io::Error) -> String {
-    format!("the unseal keys cannot be read: {error}")
 }
 
 /// Reads the next line that is not blank. Returns `None` at the end of the input.
@@ -74,41 +98,35 @@ fn collect_shares(
     threshold: u8,
     retries: u8,
     mut next_input: impl FnMut(u8, &str) -> io::Result<Option<ShareBytes>>,
-) -> Result<SecretBytes, String> {
+) -> Result<SecretBytes, ReadSharesError> {
     let len = KEY_BYTES + usize::from(threshold > 1);
     let mut shares: Vec<ShareBytes> = Vec::new();
     for number in 1..=threshold {
         let mut retries_left = retries;
         let mut retry_hint = String::new();
         let share = loop {
-            let Some(text) =
-                next_input(number, &retry_hint).map_err(|error| read_error_message(&error))?
-            else {
-                return Err(format!(
-                    "too few unseal keys: the snapshot needs {threshold}, one on each line, and \
-                     standard input has {}",
-                    shares.len()
-                ));
+            let Some(text) = next_input(number, &retry_hint)? else {
+                return Err(ReadSharesError::TooFew {
+                    threshold,
+                    provided: shares.len(),
+                });
             };
 
-            let reason = match decode_share(&text, len) {
+            let mistake = match decode_share(&text, len) {
                 Some(share) if !shares.contains(&share) => break share,
-                Some(_) => "was already provided".to_owned(),
-                None => format!("is not valid: it must be {len} bytes in base64 or hexadecimal"),
+                Some(_) => ShareMistake::Duplicate,
+                None => ShareMistake::Invalid { len },
             };
             if retries_left == 0 {
-                return Err(format!("unseal key {number} {reason}"));
+                return Err(ReadSharesError::Mistyped { number, mistake });
             }
             retries_left -= 1;
-            retry_hint = format!("That key {reason}.\n");
+            retry_hint = format!("That key {mistake}.\n");
         };
         shares.push(share);
     }
 
-    let key = combine(&shares, threshold);
-    key.map_err(|_| {
-        "the unseal keys do not open the snapshot: they are not shares of one key".to_owned()
-    })
+    combine(&shares, threshold).map_err(|_| ReadSharesError::NotOneKey)
 }
 
 fn decode_share(text: &[u8], len: usize) -> Option<ShareBytes> {
@@ -123,13 +141,16 @@ fn decode_share(text: &[u8], len: usize) -> Option<ShareBytes> {
 #[cfg(test)]
 mod tests {
     use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+    use strongroom_base::errors::format_chain;
     use strongroom_seal::shares::split;
 
     use super::{collect_shares, read_line};
 
     fn key(threshold: u8, input: &str) -> Result<Vec<u8>, String> {
         let mut input = input.as_bytes();
-        collect_shares(threshold, 0, |_, _| read_line(&mut input)).map(|key| key.to_vec())
+        let key = collect_shares(threshold, 0, |_, _| read_line(&mut input));
+        key.map(|key| key.to_vec())
+            .map_err(|error| format_chain(&error))
     }
 
     #[test]

@@ -21,8 +21,7 @@ use strongroom_seal::hsm::RemoteCiphertext;
 use zeroize::Zeroizing;
 
 use super::{
-    INVALID_RECORD, MALFORMED_RESPONSE, credentials_error, describe_error, error_code,
-    is_path_segment, json_with_secret, now_secs, parse_response,
+    CloudKmsError, error_code, is_path_segment, json_with_secret, now_secs, parse_response, refusal,
 };
 
 const DEFAULT_REGION: &str = "us-east-1";
@@ -88,12 +87,12 @@ impl<'a> KmsArn<'a> {
     }
 
     /// Returns the ARN of this key in `region`: that of its replica, if it is a multi-Region key.
-    fn in_region(&self, region: &str) -> Result<String, String> {
+    fn in_region(&self, region: &str) -> Result<String, CloudKmsError> {
         if self.region != region && !self.resource.starts_with("key/mrk-") {
-            return Err(format!(
-                "the key is in the region {}, and the seal uses {region}",
-                self.region
-            ));
+            return Err(CloudKmsError::OtherRegion {
+                key_region: self.region.to_owned(),
+                seal_region: region.to_owned(),
+            });
         }
         let Self {
             partition,
@@ -106,14 +105,17 @@ impl<'a> KmsArn<'a> {
 }
 
 impl AwsKmsClient<'_> {
-    pub(super) async fn encrypt(&self, plaintext: &[u8]) -> Result<RemoteCiphertext, String> {
+    pub(super) async fn encrypt(
+        &self,
+        plaintext: &[u8],
+    ) -> Result<RemoteCiphertext, CloudKmsError> {
         let plaintext = Zeroizing::new(BASE64.encode(plaintext));
         let region = self.region().await?;
         let key = key_id_in_region(&self.key.id, &region)?;
         let body = json_with_secret(&request_fields(&key), "Plaintext", &plaintext);
         let response: AwsEncryptResponse =
             parse_response(&self.call(&region, "Encrypt", body).await?)?;
-        KmsArn::parse_key_arn(&response.key_id).ok_or(MALFORMED_RESPONSE)?;
+        KmsArn::parse_key_arn(&response.key_id).ok_or(CloudKmsError::MalformedResponse)?;
         Ok(RemoteCiphertext {
             key: response.key_id,
             ciphertext: response.ciphertext_blob,
@@ -123,8 +125,8 @@ impl AwsKmsClient<'_> {
     pub(super) async fn decrypt(
         &self,
         encrypted: &RemoteCiphertext,
-    ) -> Result<ZeroizingVec, String> {
-        let arn = KmsArn::parse_key_arn(&encrypted.key).ok_or(INVALID_RECORD)?;
+    ) -> Result<ZeroizingVec, CloudKmsError> {
+        let arn = KmsArn::parse_key_arn(&encrypted.key).ok_or(CloudKmsError::InvalidRecord)?;
         let region = self.region().await?;
         let fields = request_fields(&arn.in_region(&region)?);
         self.decrypt_with(&region, fields, &encrypted.ciphertext)
@@ -136,8 +138,8 @@ impl AwsKmsClient<'_> {
         &self,
         key_id: &str,
         wrapped: &[u8],
-    ) -> Result<ZeroizingVec, String> {
-        let arn = KmsArn::parse_key_arn(key_id).ok_or(INVALID_RECORD)?;
+    ) -> Result<ZeroizingVec, CloudKmsError> {
+        let arn = KmsArn::parse_key_arn(key_id).ok_or(CloudKmsError::InvalidRecord)?;
         let region = self.region().await?;
         let fields = json!({ "KeyId": arn.in_region(&region)? });
         self.decrypt_with(&region, fields, &BASE64.encode(wrapped))
@@ -149,17 +151,17 @@ impl AwsKmsClient<'_> {
         region: &str,
         mut body: Value,
         ciphertext: &str,
-    ) -> Result<ZeroizingVec, String> {
+    ) -> Result<ZeroizingVec, CloudKmsError> {
         if let Some(fields) = body.as_object_mut() {
             fields.insert("CiphertextBlob".to_owned(), json!(ciphertext));
         }
         let body = body.to_string().into_bytes().into();
         let response: AwsDecryptResponse =
             parse_response(&self.call(region, "Decrypt", body).await?)?;
-        encoding::base64(response.plaintext.reveal()).map_err(|_| MALFORMED_RESPONSE.to_owned())
+        encoding::base64(response.plaintext.reveal()).map_err(|_| CloudKmsError::MalformedResponse)
     }
 
-    async fn region(&self) -> Result<String, String> {
+    async fn region(&self) -> Result<String, CloudKmsError> {
         let region_from_arn = || KmsArn::parse(&self.key.id).map(|arn| arn.region.to_owned());
         if let Some(region) = self.key.region.clone().or_else(region_from_arn) {
             return Ok(region);
@@ -171,8 +173,8 @@ impl AwsKmsClient<'_> {
         match Box::pin(instance_region(&environment)).await {
             Ok(region) => Ok(region),
             Err(CredentialsError::Misconfigured(_)) => Ok(DEFAULT_REGION.to_owned()),
-            Err(CredentialsError::Unavailable(reason)) => {
-                Err(format!("the region is unknown: {reason}"))
+            Err(error @ CredentialsError::Unavailable(_)) => {
+                Err(CloudKmsError::UnknownRegion(error))
             }
         }
     }
@@ -199,7 +201,7 @@ impl AwsKmsClient<'_> {
         region: &str,
         operation: &str,
         body: ZeroizingVec,
-    ) -> Result<OutboundResponse, String> {
+    ) -> Result<OutboundResponse, CloudKmsError> {
         let configured_url = self
             .seal
             .endpoint
@@ -208,24 +210,24 @@ impl AwsKmsClient<'_> {
             .or_else(|| self.seal.variable("AWS_ENDPOINT_URL"));
         let url = match configured_url {
             Some(url) => url,
-            None => aws_partition::endpoint("kms", region)?,
+            None => aws_partition::endpoint("kms", region).map_err(CloudKmsError::SendToAws)?,
         };
         let target = format!("TrentService.{operation}");
 
         let mut has_retried = false;
         loop {
-            let credentials = Box::pin(self.credentials(region)).await;
-            let credentials = credentials.map_err(|error| credentials_error(&error))?;
+            let credentials = Box::pin(self.credentials(region)).await?;
             let signer = credentials.signer(region, "kms");
             let response =
-                Box::pin(signer.post_json(&url, &target, body.clone(), now_secs(), RETRY)).await?;
+                Box::pin(signer.post_json(&url, &target, body.clone(), now_secs(), RETRY)).await;
+            let response = response.map_err(CloudKmsError::SendToAws)?;
             if response.is_success() {
                 return Ok(response);
             }
 
             let code = aws_error_code(&response);
             if code != EXPIRED_TOKEN_CODE || has_retried {
-                return Err(describe_error(&response, &code, explain_error_code(&code)));
+                return Err(refusal(&response, &code, explain_error_code(&code)));
             }
             has_retried = true;
         }
@@ -233,7 +235,7 @@ impl AwsKmsClient<'_> {
 }
 
 /// Returns the configured key's ID for use in `region`: KMS rejects an ARN of another region.
-fn key_id_in_region(id: &str, region: &str) -> Result<String, String> {
+fn key_id_in_region(id: &str, region: &str) -> Result<String, CloudKmsError> {
     KmsArn::parse(id).map_or_else(|| Ok(id.to_owned()), |arn| arn.in_region(region))
 }
 
@@ -281,7 +283,9 @@ mod tests {
             sent("arn:aws:kms:eu-west-1:1:key/mrk-1").unwrap(),
             "arn:aws:kms:us-east-2:1:key/mrk-1"
         );
-        let error = sent("arn:aws:kms:eu-west-1:1:key/1").unwrap_err();
+        let error = sent("arn:aws:kms:eu-west-1:1:key/1")
+            .unwrap_err()
+            .to_string();
         assert!(error.contains("in the region eu-west-1"), "{error}");
     }
 
@@ -295,7 +299,8 @@ mod tests {
             moved("key/mrk-1").unwrap().unwrap(),
             "arn:aws:kms:us-east-2:1:key/mrk-1"
         );
-        assert!(moved("key/1").unwrap().unwrap_err().contains("eu-west-1"));
+        let error = moved("key/1").unwrap().unwrap_err().to_string();
+        assert!(error.contains("eu-west-1"), "{error}");
         assert!(moved("alias/a").is_none());
     }
 }

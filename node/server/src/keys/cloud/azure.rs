@@ -12,8 +12,8 @@ use strongroom_seal::hsm::RemoteCiphertext;
 use zeroize::Zeroizing;
 
 use super::{
-    INVALID_RECORD, MALFORMED_RESPONSE, describe_error, error_code, is_path_segment,
-    json_with_secret, now_secs, parse_response, send_with_token,
+    CloudKmsError, error_code, is_path_segment, json_with_secret, now_secs, parse_response,
+    refusal, send_with_token,
 };
 
 pub(super) struct AzureKeyVaultClient<'a> {
@@ -38,13 +38,16 @@ struct AzureKeyOperationResult {
 }
 
 impl AzureKeyVaultClient<'_> {
-    pub(super) async fn encrypt(&self, plaintext: &[u8]) -> Result<RemoteCiphertext, String> {
+    pub(super) async fn encrypt(
+        &self,
+        plaintext: &[u8],
+    ) -> Result<RemoteCiphertext, CloudKmsError> {
         let name = &self.key.name;
         let AzureKeyBundle { key } = parse_response(&self.call(name, None).await?)?;
         if !key.kty.starts_with("RSA") {
-            return Err("the key must be an RSA key".to_owned());
+            return Err(CloudKmsError::NotRsa);
         }
-        let (_, version) = split_version(&key.kid).ok_or(MALFORMED_RESPONSE)?;
+        let (_, version) = split_version(&key.kid).ok_or(CloudKmsError::MalformedResponse)?;
         let path = format!("{name}/{version}/wrapkey");
         let wrapped = self.key_operation(&path, plaintext).await?;
         Ok(RemoteCiphertext {
@@ -57,10 +60,10 @@ impl AzureKeyVaultClient<'_> {
     pub(super) async fn decrypt(
         &self,
         encrypted: &RemoteCiphertext,
-    ) -> Result<ZeroizingVec, String> {
-        let (name, version) = split_version(&encrypted.key).ok_or(INVALID_RECORD)?;
-        let wrapped =
-            encoding::base64_url(&encrypted.ciphertext).map_err(|_| MALFORMED_RESPONSE)?;
+    ) -> Result<ZeroizingVec, CloudKmsError> {
+        let (name, version) = split_version(&encrypted.key).ok_or(CloudKmsError::InvalidRecord)?;
+        let wrapped = encoding::base64_url(&encrypted.ciphertext)
+            .map_err(|_| CloudKmsError::MalformedResponse)?;
         self.key_operation(&format!("{name}/{version}/unwrapkey"), &wrapped)
             .await
     }
@@ -70,9 +73,9 @@ impl AzureKeyVaultClient<'_> {
         &self,
         version: &str,
         wrapped: &[u8],
-    ) -> Result<ZeroizingVec, String> {
+    ) -> Result<ZeroizingVec, CloudKmsError> {
         if !is_path_segment(version) {
-            return Err(INVALID_RECORD.to_owned());
+            return Err(CloudKmsError::InvalidRecord);
         }
         let text = str::from_utf8(wrapped).ok();
         let decoded = text.and_then(|text| encoding::base64_url(text).ok());
@@ -81,11 +84,11 @@ impl AzureKeyVaultClient<'_> {
         self.key_operation(&path, wrapped).await
     }
 
-    async fn key_operation(&self, path: &str, value: &[u8]) -> Result<ZeroizingVec, String> {
+    async fn key_operation(&self, path: &str, value: &[u8]) -> Result<ZeroizingVec, CloudKmsError> {
         let value = Zeroizing::new(BASE64_URL.encode(value));
         let body = json_with_secret(&json!({ "alg": "RSA-OAEP-256" }), "value", &value);
         let result: AzureKeyOperationResult = parse_response(&self.call(path, Some(body)).await?)?;
-        encoding::base64_url(result.value.reveal()).map_err(|_| MALFORMED_RESPONSE.to_owned())
+        encoding::base64_url(result.value.reveal()).map_err(|_| CloudKmsError::MalformedResponse)
     }
 
     /// Sends a request for `path` below `/keys/`, and returns the response if it is successful.
@@ -93,7 +96,7 @@ impl AzureKeyVaultClient<'_> {
         &self,
         path: &str,
         body: Option<ZeroizingVec>,
-    ) -> Result<OutboundResponse, String> {
+    ) -> Result<OutboundResponse, CloudKmsError> {
         let endpoint = self.seal.endpoint.as_ref().unwrap_or(&self.key.vault_url);
         let url = format!("{endpoint}/keys/{path}?api-version=7.4");
         let token = || async {
@@ -126,7 +129,7 @@ impl AzureKeyVaultClient<'_> {
             ),
             _ => None,
         };
-        Err(describe_error(&response, &code, cause))
+        Err(refusal(&response, &code, cause))
     }
 }
 

@@ -13,8 +13,8 @@ use strongroom_seal::hsm::RemoteCiphertext;
 use zeroize::Zeroizing;
 
 use super::{
-    INVALID_RECORD, MALFORMED_RESPONSE, describe_error, error_code, is_path_segment,
-    json_with_secret, now_secs, parse_response, send_with_token,
+    CloudKmsError, error_code, is_path_segment, json_with_secret, now_secs, parse_response,
+    refusal, send_with_token,
 };
 
 const DEFAULT_ENDPOINT: &str = "https://cloudkms.googleapis.com";
@@ -22,7 +22,6 @@ const DEFAULT_ENDPOINT: &str = "https://cloudkms.googleapis.com";
 const ASSOCIATED_DATA: &[u8] = b"strongroom seal key";
 /// The maximum number of attempts while the response fails its integrity check.
 const MAX_ATTEMPTS: usize = 3;
-const CORRUPTED: &str = "the request or the response was corrupted in transit (CRC32C)";
 
 pub(super) struct GoogleKmsClient<'a> {
     pub(super) seal: &'a CloudSealConfig,
@@ -47,7 +46,10 @@ struct GoogleDecryptResponse {
 }
 
 impl GoogleKmsClient<'_> {
-    pub(super) async fn encrypt(&self, plaintext: &[u8]) -> Result<RemoteCiphertext, String> {
+    pub(super) async fn encrypt(
+        &self,
+        plaintext: &[u8],
+    ) -> Result<RemoteCiphertext, CloudKmsError> {
         for _ in 0..MAX_ATTEMPTS {
             let response = self.call(
                 &self.key.path,
@@ -67,27 +69,31 @@ impl GoogleKmsClient<'_> {
 
             // The project is not compared: the response may have its number instead of its ID.
             let version = split_version(&response.name).filter(|(path, _)| *path == self.key.path);
-            let (_, version) = version.ok_or("the response names another key")?;
+            let (_, version) = version.ok_or(CloudKmsError::OtherKey)?;
             return Ok(RemoteCiphertext {
                 key: format!("{}/cryptoKeyVersions/{version}", self.seal.key_name()),
                 ciphertext: response.ciphertext,
             });
         }
-        Err(CORRUPTED.to_owned())
+        Err(CloudKmsError::Corrupted)
     }
 
     /// The request names the key; the ciphertext selects its version.
     pub(super) async fn decrypt(
         &self,
         encrypted: &RemoteCiphertext,
-    ) -> Result<ZeroizingVec, String> {
-        let (path, _) = split_version(&encrypted.key).ok_or(INVALID_RECORD)?;
-        let ciphertext = encoding::base64(&encrypted.ciphertext).map_err(|_| MALFORMED_RESPONSE)?;
+    ) -> Result<ZeroizingVec, CloudKmsError> {
+        let (path, _) = split_version(&encrypted.key).ok_or(CloudKmsError::InvalidRecord)?;
+        let ciphertext = encoding::base64(&encrypted.ciphertext)
+            .map_err(|_| CloudKmsError::MalformedResponse)?;
         self.decrypt_with(&path, &ciphertext, ASSOCIATED_DATA).await
     }
 
     /// Vault and OpenBao use the configured key, without associated data.
-    pub(super) async fn decrypt_imported(&self, wrapped: &[u8]) -> Result<ZeroizingVec, String> {
+    pub(super) async fn decrypt_imported(
+        &self,
+        wrapped: &[u8],
+    ) -> Result<ZeroizingVec, CloudKmsError> {
         self.decrypt_with(&self.key.path, wrapped, &[]).await
     }
 
@@ -96,7 +102,7 @@ impl GoogleKmsClient<'_> {
         path: &str,
         ciphertext: &[u8],
         associated_data: &[u8],
-    ) -> Result<ZeroizingVec, String> {
+    ) -> Result<ZeroizingVec, CloudKmsError> {
         for _ in 0..MAX_ATTEMPTS {
             let response = self.call(path, "decrypt", "ciphertext", ciphertext, associated_data);
             let response: GoogleDecryptResponse = parse_response(&response.await?)?;
@@ -106,7 +112,7 @@ impl GoogleKmsClient<'_> {
                 return Ok(plaintext);
             }
         }
-        Err(CORRUPTED.to_owned())
+        Err(CloudKmsError::Corrupted)
     }
 
     /// Sends `data` as `field` to the key at `path` in the configured project, and returns a successful response.
@@ -117,7 +123,7 @@ impl GoogleKmsClient<'_> {
         field: &str,
         data: &[u8],
         associated_data: &[u8],
-    ) -> Result<OutboundResponse, String> {
+    ) -> Result<OutboundResponse, CloudKmsError> {
         let endpoint = self.seal.endpoint.as_deref().unwrap_or(DEFAULT_ENDPOINT);
         let url = format!(
             "{endpoint}/v1/projects/{}/{path}:{operation}",
@@ -154,7 +160,7 @@ impl GoogleKmsClient<'_> {
             ),
             _ => None,
         };
-        Err(describe_error(&response, &code, cause))
+        Err(refusal(&response, &code, cause))
     }
 }
 

@@ -15,12 +15,12 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use strongroom_base::clock;
+use strongroom_base::{clock, errors::format_chain};
 use strongroom_cloud::google::{AccessToken, CredentialsError};
 use strongroom_config::{CloudSealConfig, CloudSealKey};
 use strongroom_kit::{
     ZeroizingVec,
-    remote::{OutboundRequest, OutboundResponse, Retry, ServerTrust},
+    remote::{OutboundError, OutboundRequest, OutboundResponse, Retry, ServerTrust},
 };
 use strongroom_seal::{
     config::KeyProtectorKind,
@@ -33,8 +33,44 @@ use self::{aws::AwsKmsClient, azure::AzureKeyVaultClient, google::GoogleKmsClien
 /// The limit for one operation, including fetching credentials and retries.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
-const MALFORMED_RESPONSE: &str = "the response is malformed";
-const INVALID_RECORD: &str = "the recorded key name is not valid";
+
+/// Why an operation failed. The seal reports each of these as an outage, so the operation is retried.
+#[derive(Debug, thiserror::Error)]
+enum CloudKmsError {
+    #[error("no credentials")]
+    Credentials(#[from] CredentialsError),
+    #[error("the region is unknown")]
+    UnknownRegion(#[source] CredentialsError),
+    #[error("the key is in the region {key_region}, and the seal uses {seal_region}")]
+    OtherRegion {
+        key_region: String,
+        seal_region: String,
+    },
+    #[error("the recorded key name is not valid")]
+    InvalidRecord,
+    #[error("the key must be an RSA key")]
+    NotRsa,
+    #[error(transparent)]
+    Send(#[from] OutboundError),
+    /// With the reason that [`strongroom_cloud::aws`] has reported.
+    #[error("{0}")]
+    SendToAws(String),
+    #[error("the request timed out")]
+    Timeout,
+    /// `code` is the service's error code, and may be empty.
+    #[error("{cause} (status {status}{}{code})", if code.is_empty() { "" } else { ", " })]
+    Refused {
+        cause: &'static str,
+        status: u16,
+        code: String,
+    },
+    #[error("the response is malformed")]
+    MalformedResponse,
+    #[error("the response names another key")]
+    OtherKey,
+    #[error("the request or the response was corrupted in transit (CRC32C)")]
+    Corrupted,
+}
 
 /// A key in a cloud KMS that encrypts and decrypts the seal key.
 pub struct CloudKmsKey(Arc<CloudSealConfig>);
@@ -80,14 +116,17 @@ impl CloudKmsKey {
         &self,
         verb: &str,
         key: &str,
-        operation: impl Future<Output = Result<T, String>>,
+        operation: impl Future<Output = Result<T, CloudKmsError>>,
     ) -> Result<T, HsmError> {
         let outcome = tokio::time::timeout(TIMEOUT, operation).await;
-        let outcome = outcome.unwrap_or_else(|_| Err("the request timed out".to_owned()));
+        let outcome = outcome.unwrap_or(Err(CloudKmsError::Timeout));
         let kind = self.kind().seal_type();
         let key = key.escape_debug();
-        outcome.map_err(|reason| HsmError::KeyServer {
-            why: format!("the {kind} seal failed to {verb} with `{key}`: {reason}"),
+        outcome.map_err(|error| HsmError::KeyServer {
+            why: format!(
+                "the {kind} seal failed to {verb} with `{key}`: {}",
+                format_chain(&error)
+            ),
         })
     }
 }
@@ -167,8 +206,8 @@ fn json_with_secret(fields: &Value, name: &str, base64: &str) -> ZeroizingVec {
 }
 
 /// The parser's message is not used, because it quotes values.
-fn parse_response<T: DeserializeOwned>(response: &OutboundResponse) -> Result<T, String> {
-    serde_json::from_slice(&response.body).map_err(|_| MALFORMED_RESPONSE.to_owned())
+fn parse_response<T: DeserializeOwned>(response: &OutboundResponse) -> Result<T, CloudKmsError> {
+    serde_json::from_slice(&response.body).map_err(|_| CloudKmsError::MalformedResponse)
 }
 
 /// Returns the first error code at one of the JSON `pointers`, or an empty string.
@@ -183,8 +222,8 @@ fn error_code(response: &OutboundResponse, pointers: &[&str]) -> String {
     code.unwrap_or_default().to_owned()
 }
 
-/// Describes an error response for operators. `cause` explains `code`, if that is a known one.
-fn describe_error(response: &OutboundResponse, code: &str, cause: Option<&str>) -> String {
+/// The error for an unsuccessful response. `cause` explains `code`, if that is a known one.
+fn refusal(response: &OutboundResponse, code: &str, cause: Option<&'static str>) -> CloudKmsError {
     let cause = cause.unwrap_or(match response.status {
         401 => "the credentials were rejected",
         403 => "access is denied",
@@ -193,12 +232,11 @@ fn describe_error(response: &OutboundResponse, code: &str, cause: Option<&str>) 
         _ if response.is_transient() => "the service is unavailable",
         _ => "the request was rejected",
     });
-    let comma = if code.is_empty() { "" } else { ", " };
-    format!("{cause} (status {}{comma}{code})", response.status)
-}
-
-fn credentials_error(error: &CredentialsError) -> String {
-    format!("no credentials: {error}")
+    CloudKmsError::Refused {
+        cause,
+        status: response.status,
+        code: code.to_owned(),
+    }
 }
 
 /// Sends a GET, or a POST if there is a `body`. Throttling and outages are retried; after a 401, the request is retried once with a new token.
@@ -206,21 +244,20 @@ async fn send_with_token<F>(
     url: &str,
     body: Option<ZeroizingVec>,
     token: impl Fn() -> F,
-) -> Result<OutboundResponse, String>
+) -> Result<OutboundResponse, CloudKmsError>
 where
     F: Future<Output = Result<Arc<AccessToken>, CredentialsError>>,
 {
     let trust = ServerTrust::default();
     let mut has_retried = false;
     loop {
-        let token = token().await.map_err(|error| credentials_error(&error))?;
+        let token = token().await?;
         let call = match &body {
             Some(body) => OutboundRequest::post(url, &trust, "application/json", body.clone()),
             None => OutboundRequest::get(url, &trust),
         };
         let call = call.bearer(token.reveal()).with_retry(Retry::DEFAULT);
-        let response = Box::pin(call.max_response_bytes(MAX_RESPONSE_BYTES).send()).await;
-        let response = response.map_err(|error| error.to_string())?;
+        let response = Box::pin(call.max_response_bytes(MAX_RESPONSE_BYTES).send()).await?;
 
         if response.status != 401 {
             return Ok(response);
