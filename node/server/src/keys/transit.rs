@@ -9,11 +9,13 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use serde_json::{Value, json};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use serde::Deserialize;
+use serde_json::json;
 use strongroom_base::errors::format_chain;
-use strongroom_client::{HttpClient, HttpClientSettings, OutboundProxies};
+use strongroom_client::{HttpClient, HttpClientError, HttpClientSettings, OutboundProxies};
 use strongroom_config::TransitSealConfig;
+use strongroom_kit::Secret;
 use strongroom_seal::{
     hsm::{HsmError, RemoteKey},
     secret::SecretBytes,
@@ -66,26 +68,19 @@ impl TransitSealKey {
         }
     }
 
-    async fn call(&self, operation: &str, field: &str, text: &str) -> Result<Value, HsmError> {
+    async fn call(
+        &self,
+        operation: &str,
+        body: Zeroizing<String>,
+    ) -> Result<TransitData, TransitRequestError> {
         let TransitSealConfig {
             mount_path,
             key_name,
             ..
         } = &*self.settings;
-        let body = Zeroizing::new(json!({ field: text }).to_string());
         let path = format!("{mount_path}/{operation}/{key_name}");
-        let response = send(&self.settings, Method::PUT, &path, body).await;
-        response.map_err(|error| match error {
-            // The server works, but its key of this name does not decrypt the cluster's ciphertext.
-            TransitRequestError::BadRequest(reason) if operation == "decrypt" => {
-                HsmError::Misconfigured {
-                    why: key_server_error(&reason).to_string(),
-                }
-            }
-            TransitRequestError::BadRequest(reason) | TransitRequestError::Failed(reason) => {
-                key_server_error(&reason)
-            }
-        })
+        let response = send(&self.settings, Method::PUT, &path, body).await?;
+        Ok(response.data.unwrap_or_default())
     }
 }
 
@@ -105,58 +100,115 @@ impl RemoteKey for TransitSealKey {
     }
 
     async fn encrypt(&self, plaintext: &[u8]) -> Result<String, HsmError> {
-        let plaintext = Zeroizing::new(BASE64.encode(plaintext));
-        let response = self.call("encrypt", "plaintext", &plaintext).await?;
-        data_field(&response, "ciphertext").map(|text| text.to_string())
+        let data = self.call("encrypt", encrypt_request(plaintext)).await?;
+        Ok(data.ciphertext.ok_or(TransitRequestError::NotTransit)?)
     }
 
     async fn decrypt(&self, ciphertext: &str) -> Result<SecretBytes, HsmError> {
-        let response = self.call("decrypt", "ciphertext", ciphertext).await?;
-        let plaintext = data_field(&response, "plaintext")?;
-        let decoded = BASE64.decode(plaintext.as_bytes());
-        decoded
-            .map(SecretBytes::from)
-            .map_err(|_| unexpected_response())
+        let body = Zeroizing::new(json!({ "ciphertext": ciphertext }).to_string());
+        let data = self.call("decrypt", body).await.map_err(decrypt_error)?;
+        let plaintext = data.plaintext.ok_or(TransitRequestError::NotTransit)?;
+        let decoded = BASE64.decode(plaintext.reveal());
+        Ok(decoded.map_err(|_| TransitRequestError::NotTransit)?.into())
     }
 }
 
-fn data_field(response: &Value, field: &str) -> Result<Zeroizing<String>, HsmError> {
-    let data = response.get("data").and_then(|data| data.get(field));
-    let text = data
-        .and_then(Value::as_str)
-        .ok_or_else(unexpected_response)?;
-    Ok(Zeroizing::new(text.to_owned()))
+/// Builds the JSON in one allocation, without a JSON value, so that no copy of `plaintext` is left in memory. Base64 needs no escaping.
+fn encrypt_request(plaintext: &[u8]) -> Zeroizing<String> {
+    let base64 = Zeroizing::new(BASE64.encode(plaintext));
+    Zeroizing::new([r#"{"plaintext":""#, &base64, r#""}"#].concat())
 }
 
-fn unexpected_response() -> HsmError {
-    key_server_error("the response is not from a transit engine")
+/// The fields that are used of any response. The parser skips the others, so it makes no copy of the token in them.
+#[derive(Default, Deserialize)]
+struct TransitResponse {
+    data: Option<TransitData>,
+    auth: Option<TransitAuth>,
+    errors: Option<Vec<String>>,
 }
 
-fn key_server_error(reason: &str) -> HsmError {
-    HsmError::KeyServer {
-        why: format!("the transit seal failed: {reason}"),
-    }
+#[derive(Default, Deserialize)]
+struct TransitData {
+    ciphertext: Option<String>,
+    plaintext: Option<Secret>,
+    /// In seconds.
+    ttl: Option<u64>,
+    renewable: Option<bool>,
+}
+
+#[derive(Deserialize)]
+struct TransitAuth {
+    /// In seconds.
+    lease_duration: u64,
 }
 
 /// The reason that a request failed. The texts are for operators.
 #[derive(Debug, thiserror::Error)]
 enum TransitRequestError {
-    /// Status 400.
-    #[error("{0}")]
-    BadRequest(String),
-    #[error("{0}")]
-    Failed(String),
+    /// With the reason that the configuration has reported.
+    #[error("{address}: {reason}")]
+    ReadToken { address: String, reason: String },
+    #[error("{address}: the {setting} contains characters that are invalid in an HTTP header")]
+    InvalidHeader {
+        address: String,
+        setting: &'static str,
+    },
+    #[error("{address}")]
+    Send {
+        address: String,
+        source: HttpClientError,
+    },
+    #[error("{address}: {path}: {status}: {}", errors.join("; "))]
+    Refused {
+        address: String,
+        path: String,
+        status: StatusCode,
+        errors: Vec<String>,
+    },
+    #[error("the response is not from a transit engine")]
+    NotTransit,
+    #[error("the response contains no TTL")]
+    NoTtl,
 }
 
-/// Sends a request to the other cluster, and returns the JSON body of a successful response.
+impl From<TransitRequestError> for HsmError {
+    fn from(error: TransitRequestError) -> Self {
+        Self::KeyServer {
+            why: format!("the transit seal failed: {}", format_chain(&error)),
+        }
+    }
+}
+
+/// After status 400 a retry does not help: the server works, but its key of this name does not decrypt the cluster's ciphertext.
+fn decrypt_error(error: TransitRequestError) -> HsmError {
+    if matches!(
+        error,
+        TransitRequestError::Refused {
+            status: StatusCode::BAD_REQUEST,
+            ..
+        }
+    ) {
+        return HsmError::Misconfigured {
+            why: HsmError::from(error).to_string(),
+        };
+    }
+    error.into()
+}
+
+/// Sends a request to the other cluster, and returns a successful response. A body that does not parse counts as empty.
 async fn send(
     settings: &TransitSealConfig,
     method: Method,
     path: &str,
     body: Zeroizing<String>,
-) -> Result<Value, TransitRequestError> {
-    let failed =
-        |reason: String| TransitRequestError::Failed(format!("{}: {reason}", settings.address));
+) -> Result<TransitResponse, TransitRequestError> {
+    let address = || settings.address.clone();
+    let header_value = |setting, text: &str| {
+        HeaderValue::from_str(text).map_err(|_| TransitRequestError::InvalidHeader {
+            address: address(),
+            setting,
+        })
+    };
     let mut client = HttpClient::new(HttpClientSettings {
         tls: settings.tls.clone(),
         timeout: REQUEST_TIMEOUT,
@@ -165,46 +217,37 @@ async fn send(
     client.set_proxies(OutboundProxies::from_process_env());
 
     let mut headers = HeaderMap::new();
-    let token = settings.token.read().map_err(failed)?;
-    let mut token = HeaderValue::from_str(&token).map_err(|_| {
-        failed("the token contains characters that are invalid in an HTTP header".to_owned())
+    let token = settings.token.read();
+    let token = token.map_err(|reason| TransitRequestError::ReadToken {
+        address: address(),
+        reason,
     })?;
+    let mut token = header_value("token", &token)?;
     token.set_sensitive(true);
     headers.insert(HeaderName::from_static("x-vault-token"), token);
     if !settings.namespace.is_empty() {
-        let namespace = HeaderValue::from_str(&settings.namespace).map_err(|_| {
-            failed(
-                "the namespace contains characters that are invalid in an HTTP header".to_owned(),
-            )
-        })?;
+        let namespace = header_value("namespace", &settings.namespace)?;
         headers.insert(HeaderName::from_static("x-vault-namespace"), namespace);
     }
 
     let url = format!("{}/v1/{path}", settings.address);
     let body = Bytes::from_owner(Zeroizing::new(body.as_bytes().to_vec()));
     let response = client.send(&method, &url, &headers, &body).await;
-    let response = response.map_err(|error| failed(format_chain(&error)))?;
+    let response = response.map_err(|source| TransitRequestError::Send {
+        address: address(),
+        source,
+    })?;
     let status = response.status();
-    let parsed: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+    let body = Zeroizing::new(Vec::from(response.into_body()));
+    let parsed: TransitResponse = serde_json::from_slice(&body).unwrap_or_default();
     if status.is_success() {
         return Ok(parsed);
     }
-
-    let errors = parsed.get("errors").and_then(Value::as_array);
-    let errors: Vec<&str> = errors
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .collect();
-    let reason = format!(
-        "{}: {path}: {status}: {}",
-        settings.address,
-        errors.join("; ")
-    );
-    Err(if status == http::StatusCode::BAD_REQUEST {
-        TransitRequestError::BadRequest(reason)
-    } else {
-        TransitRequestError::Failed(reason)
+    Err(TransitRequestError::Refused {
+        address: address(),
+        path: path.to_owned(),
+        status,
+        errors: parsed.errors.unwrap_or_default(),
     })
 }
 
@@ -220,7 +263,7 @@ async fn renew_token_loop(settings: Arc<TransitSealConfig>) {
             // The token never expires, or is not renewable, which `renew_token` has logged.
             Ok(None) => return,
             Err(error) => {
-                let reason = error.to_string();
+                let reason = format_chain(&error);
                 // Log each cause only once, to avoid flooding the log.
                 if reason != last_reason {
                     tracing::warn!("the token of seal \"transit\" was not renewed: {reason}");
@@ -237,12 +280,12 @@ async fn renew_token_loop(settings: Arc<TransitSealConfig>) {
 async fn renew_token(settings: &TransitSealConfig) -> Result<Option<u64>, TransitRequestError> {
     let no_body = Zeroizing::default();
     let lookup = send(settings, Method::GET, "auth/token/lookup-self", no_body).await?;
-    let field = |name: &str| lookup.get("data").and_then(|data| data.get(name));
-    let ttl = field("ttl").and_then(Value::as_u64).unwrap_or(0);
+    let data = lookup.data.unwrap_or_default();
+    let ttl = data.ttl.unwrap_or(0);
     if ttl == 0 {
         return Ok(None);
     }
-    if field("renewable") != Some(&Value::Bool(true)) {
+    if data.renewable != Some(true) {
         tracing::warn!(
             seconds = ttl,
             "the token of seal \"transit\" cannot be renewed: nodes cannot unseal after it expires"
@@ -252,9 +295,47 @@ async fn renew_token(settings: &TransitSealConfig) -> Result<Option<u64>, Transi
 
     let empty_object = Zeroizing::new("{}".to_owned());
     let response = send(settings, Method::PUT, "auth/token/renew-self", empty_object).await?;
-    let lease = response.pointer("/auth/lease_duration");
-    let lease = lease.and_then(Value::as_u64).filter(|seconds| *seconds > 0);
-    lease
-        .map(Some)
-        .ok_or_else(|| TransitRequestError::Failed("the response contains no TTL".to_owned()))
+    match response.auth {
+        Some(auth) if auth.lease_duration > 0 => Ok(Some(auth.lease_duration)),
+        Some(_) | None => Err(TransitRequestError::NoTtl),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_encrypt_request_is_json_with_the_key_in_base64() {
+        let request: serde_json::Value =
+            serde_json::from_str(&encrypt_request(&[0xfb, 0xff])).unwrap();
+        assert_eq!(request, json!({ "plaintext": "+/8=" }));
+    }
+
+    #[test]
+    fn null_and_unknown_fields_of_a_response_are_ignored() {
+        let json = r#"{"lease_id":"","auth":null,"data":{"plaintext":"+/8=","key_version":1}}"#;
+        let response: TransitResponse = serde_json::from_str(json).unwrap();
+        assert_eq!(response.data.unwrap().plaintext.unwrap().reveal(), "+/8=");
+    }
+
+    #[test]
+    fn only_status_400_of_a_decryption_is_a_misconfiguration() {
+        let refused = |status| TransitRequestError::Refused {
+            address: "https://keys.invalid".to_owned(),
+            path: "transit/decrypt/seal".to_owned(),
+            status,
+            errors: vec!["one".to_owned(), "two".to_owned()],
+        };
+        let error = decrypt_error(refused(StatusCode::BAD_REQUEST));
+        assert!(matches!(error, HsmError::Misconfigured { .. }), "{error}");
+        let why = "the transit seal failed: https://keys.invalid: transit/decrypt/seal: 403 \
+                   Forbidden: one; two";
+        assert_eq!(
+            decrypt_error(refused(StatusCode::FORBIDDEN)),
+            HsmError::KeyServer {
+                why: why.to_owned()
+            }
+        );
+    }
 }
