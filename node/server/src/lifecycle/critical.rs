@@ -5,6 +5,7 @@ use std::panic::AssertUnwindSafe;
 use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
 /// Runs tasks until a token is cancelled, and reports a panic of any of them.
 pub(super) struct CriticalTasks {
@@ -21,7 +22,7 @@ impl CriticalTasks {
         }
     }
 
-    /// Runs `task`. If it panics, the node stops ([`CriticalTasks::panicked`]).
+    /// Runs `task` in a span that adds `name` to its log lines. If it panics, the node stops ([`CriticalTasks::panicked`]).
     pub(super) fn spawn(
         &self,
         name: &'static str,
@@ -34,8 +35,10 @@ impl CriticalTasks {
     fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         let panicked = self.panicked.clone();
         let stop = self.stop.clone();
+        // At level `error`, so that no log level hides the name.
+        let span = tracing::error_span!(parent: None, "task", name);
         tokio::spawn(async move {
-            let guarded = AssertUnwindSafe(task).catch_unwind();
+            let guarded = AssertUnwindSafe(task.instrument(span)).catch_unwind();
             // The panic message has already been printed to standard error.
             if let Some(Err(_panic)) = stop.run_until_cancelled(guarded).await {
                 panicked.send_replace(Some(name));

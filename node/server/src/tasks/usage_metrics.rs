@@ -6,7 +6,7 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use strongroom_base::clock;
+use strongroom_base::{clock, errors::format_chain};
 use strongroom_config::TelemetryConfig;
 use strongroom_core::{
     ports::Timer,
@@ -135,7 +135,7 @@ async fn refresh_census(
         let pause = match &census {
             Ok(_) => period,
             Err(error) => {
-                tracing::warn!(%error, "collecting usage gauges failed");
+                tracing::warn!(error = %format_chain(error), "collecting usage gauges failed");
                 period.min(MAX_COUNT_INTERVAL)
             }
         };
