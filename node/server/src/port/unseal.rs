@@ -119,6 +119,8 @@ pub(crate) async fn handle_unseal_step(
     {
         shared.hsm.set_unseal_key(&key);
     }
+    // Zeroize the shares before the waits below, which take seconds.
+    drop(shares);
     if migrate {
         shared.hsm.allow_migration();
     }
