@@ -100,9 +100,7 @@ pub(super) async fn serve<S>(
     let request_activity = Arc::clone(&activity);
     let service = service_fn(move |request: Request<Incoming>| {
         let timeouts = connection_context.listener.timeouts;
-        // Snapshot transfers and log monitors are long-running and have their own limits.
-        let path = request.uri().path();
-        let is_streamed = path.contains("/sys/storage/raft/snapshot") || is_log_monitor_path(path);
+        let is_streamed = is_streamed_path(request.uri().path());
         let timer = |timeout: Option<Duration>| {
             if is_streamed {
                 return None;
@@ -167,8 +165,20 @@ async fn respond<S: AsyncRead + Unpin>(
     Ok(response.map(|body| MonitoredResponseBody { body, monitor }))
 }
 
+/// Whether `path` transfers a snapshot or streams the log. These requests are long-running and have their own limits. They exist only in the root namespace, so their paths have no prefix.
+fn is_streamed_path(path: &str) -> bool {
+    let is_snapshot = matches!(
+        path.trim_end_matches('/'),
+        "/v1/sys/storage/raft/snapshot"
+            | "/v1/sys/storage/raft/snapshot-force"
+            | "/v1/sys/storage/raft/snapshot-verify"
+            | "/ui/cluster/snapshot"
+    );
+    is_snapshot || is_log_monitor_path(path)
+}
+
 fn is_log_monitor_path(path: &str) -> bool {
-    path.trim_end_matches('/').ends_with("/sys/monitor")
+    path.trim_end_matches('/') == "/v1/sys/monitor"
 }
 
 /// Whether the request continues after its client has stopped sending. TCP cannot distinguish a half-close from a client that has given up, whose write must not overwrite a later one. A log monitor never ends by itself, and holds one of only a few slots.
@@ -270,5 +280,37 @@ impl<S: AsyncRead + Unpin> Body for MonitoredResponseBody<S> {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_streaming_endpoints_are_exempt_from_timeouts() {
+        for (path, is_exempt) in [
+            ("/v1/sys/storage/raft/snapshot", true),
+            ("/v1/sys/storage/raft/snapshot-force", true),
+            ("/v1/sys/storage/raft/snapshot-verify", true),
+            ("/ui/cluster/snapshot", true),
+            ("/v1/sys/monitor", true),
+            ("/v1/sys/monitor/", true),
+            ("/v1/secret/sys/storage/raft/snapshot", false),
+            ("/v1/secret/v1/sys/storage/raft/snapshot", false),
+            ("/v1/sys/storage/raft/snapshot/a", false),
+            ("/v1/sys/storage/raft/snapshot-auto/config/daily", false),
+            ("/ui/cluster/snapshots", false),
+            ("/v1/secret/sys/monitor", false),
+        ] {
+            assert_eq!(is_streamed_path(path), is_exempt, "{path}");
+        }
+    }
+
+    #[test]
+    fn every_read_but_the_log_monitor_survives_eof() {
+        let get = |path| Request::get(path).body(()).unwrap();
+        assert!(survives_eof(&get("/v1/secret/sys/monitor")));
+        assert!(!survives_eof(&get("/v1/sys/monitor?log_level=debug")));
     }
 }
