@@ -9,6 +9,7 @@ use std::{
 };
 
 use serde_json::json;
+use strongroom_cli::output::OutputFormat;
 use strongroom_raft::{LogContent, Op, OpenError, ReadOnlyStores, Stores};
 use strongroom_seal::inspect::{StoredKeyName, ValueLayer, describe, describe_key};
 
@@ -24,16 +25,16 @@ enum StorageInspectError {
     Read(#[from] io::Error),
 }
 
-/// Prints the contents of `path`. The exit code is 1 if the directory is in use, damaged or not a data directory.
-pub(crate) fn run(path: &Path, json: bool) -> ExitCode {
+/// Prints the contents of `path`, as JSON for every `format` but a table. The exit code is 1 if the directory is in use, damaged or not a data directory.
+pub(crate) fn run(path: &Path, format: OutputFormat) -> ExitCode {
     let mut out = io::BufWriter::new(io::stdout().lock());
     let printed = Stores::open_read_only(path)
         .map_err(StorageInspectError::from)
         .and_then(|stores| {
-            if json {
-                print_json(&stores, &mut out)
-            } else {
+            if format == OutputFormat::Table {
                 print_text(&stores, &mut out)
+            } else {
+                print_json(&stores, &mut out)
             }
         })
         .and_then(|()| Ok(out.flush()?));
@@ -274,7 +275,7 @@ mod tests {
     fn a_directory_that_is_no_data_directory_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(
-            format!("{:?}", run(dir.path(), false)),
+            format!("{:?}", run(dir.path(), OutputFormat::Table)),
             format!("{:?}", ExitCode::FAILURE)
         );
     }

@@ -17,6 +17,13 @@ use super::{
     serve,
 };
 
+/// Which standard streams are terminals. By default, neither is.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Terminals {
+    stdin: bool,
+    stdout: bool,
+}
+
 /// Runs the process's command line, and returns the exit code.
 pub(crate) fn main() -> u8 {
     let args: Option<Vec<String>> = std::env::args_os()
@@ -35,8 +42,10 @@ pub(crate) fn main() -> u8 {
     }
 
     let environment = Environment::from_process();
-    let is_terminal = std::io::stdout().is_terminal();
-    let can_prompt = std::io::stdin().is_terminal();
+    let terminals = Terminals {
+        stdin: std::io::stdin().is_terminal(),
+        stdout: std::io::stdout().is_terminal(),
+    };
     let code = run(
         &args,
         &environment,
@@ -44,7 +53,7 @@ pub(crate) fn main() -> u8 {
         &mut std::io::stdin(),
         &mut std::io::stdout(),
         &mut std::io::stderr(),
-        (is_terminal, can_prompt),
+        terminals,
     );
 
     match std::io::stdout().flush() {
@@ -61,7 +70,7 @@ pub(crate) fn run(
     input: &mut dyn Read,
     out: &mut dyn Write,
     err: &mut dyn Write,
-    (is_terminal, can_prompt): (bool, bool),
+    terminals: Terminals,
 ) -> u8 {
     let command = match parse(args) {
         Ok(command) => command,
@@ -87,8 +96,8 @@ pub(crate) fn run(
         input,
         out,
         err,
-        is_terminal,
-        can_prompt,
+        is_terminal: terminals.stdout,
+        can_prompt: terminals.stdin,
     };
 
     match command.run(&mut cx) {

@@ -380,7 +380,6 @@ pub(crate) struct StorageInspectCommand {
 
 impl RunCommand for StorageInspectCommand {
     fn run(self, cx: &mut CommandContext<'_>) -> Result<(), CliError> {
-        let json = cx.format != OutputFormat::Table;
-        exit_code_to_result(crate::inspect::run(&self.path, json))
+        exit_code_to_result(crate::inspect::run(&self.path, cx.format))
     }
 }

@@ -34,14 +34,18 @@ pub use self::{
     cluster::{candidate::RestoreCandidate, format0::is_format0, init::bootstrap},
     keys::{
         adapters::{BarrierPort, SealWrapPort},
-        bundle::{KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY, SealBundle},
+        bundle::{BundlePosition, KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY, SealBundle},
         cloud::CloudKmsKey,
         seals::build_seals,
         transit::TransitSealKey,
     },
     lifecycle::development::DevServerOptions,
     process::{
-        files, harden::harden, hostname, hsm_helper, options::cluster_uuid, scratch::ScratchDir,
+        files,
+        harden::{MemoryLocking, harden},
+        hostname, hsm_helper,
+        options::cluster_uuid,
+        scratch::ScratchDir,
     },
     run::run,
 };

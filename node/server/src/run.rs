@@ -38,7 +38,7 @@ use crate::{
     },
     port::{self, NodePort},
     process::{
-        harden::{self, HardenError},
+        harden::{self, HardenError, MemoryLocking},
         low_priority, memory,
         options::{listener_settings, shared_limits},
         scheduling, systemd,
@@ -117,7 +117,7 @@ async fn serve(
     config: Arc<ServerConfig>,
     development: Option<DevServerOptions<'_>>,
 ) -> Result<(), ServeError> {
-    harden::harden(!config.disable_mlock)?;
+    harden::harden(MemoryLocking::configured(&config))?;
     strongroom_core::augment_entropy(strongroom_seal::entropy::mix);
     let (request_sender, request_receiver) = mpsc::channel(1);
     let stop = CancellationToken::new();

@@ -26,10 +26,10 @@ use crate::{
     cluster::{
         candidate::RestoreCandidate,
         snapshot_error::unavailable,
-        staging::{RestoreCoordinator, RestoreId},
+        staging::{RestoreCoordinator, RestoreId, RestoreKind},
     },
     handles::HostHandle,
-    keys::unseal_attempt::SharedUnsealAttempt,
+    keys::{snapshot_keys::ShareProgress, unseal_attempt::SharedUnsealAttempt},
     restore::{
         key_proof::KeyProver,
         retryable_error,
@@ -68,7 +68,11 @@ pub(crate) enum NodePhase {
     /// The node is in no cluster yet. `reason` says why a join is not progressing, for `sys/seal-status`.
     Uninitialized { reason: Option<String> },
     /// The node can join a cluster, or create one from a snapshot, as soon as operators have provided that cluster's unseal keys. Nothing of the cluster is on disk yet.
-    Joining { config: SealConfig, reason: String },
+    Joining {
+        config: SealConfig,
+        source: JoinSource,
+        reason: String,
+    },
     /// The keys are still wrapped; `reason` says why.
     Sealed {
         config: SealConfig,
@@ -80,6 +84,21 @@ pub(crate) enum NodePhase {
     Unsealed(Arc<UnsealedNode>),
     /// The cluster has removed this node.
     Removed { config: SealConfig },
+}
+
+/// Where a node in [`NodePhase::Joining`] gets its cluster from.
+pub(crate) enum JoinSource {
+    /// Another node. The join continues as soon as the unseal keys are complete.
+    Peer,
+    /// A snapshot, which the operator must restore again after providing its unseal keys.
+    Snapshot,
+}
+
+/// A migration to the seal in this node's configuration that has not happened yet.
+pub(crate) enum PendingMigration {
+    /// Operators have not authorized it on this node.
+    NeedsAuthorization,
+    Authorized,
 }
 
 /// A client's request that the lifecycle task executes.
@@ -234,8 +253,8 @@ impl SharedNodeState {
         }
     }
 
-    /// Returns `Some` if the cluster must migrate to the seal in this node's configuration. The value says whether operators have authorized the migration on this node.
-    pub(crate) fn migration_state(&self) -> Option<bool> {
+    /// Returns `Some` if the cluster must migrate to the seal in this node's configuration.
+    pub(crate) fn migration_state(&self) -> Option<PendingMigration> {
         let needs_migration = |config: &SealConfig| self.hsm.is_migration(config);
         let is_pending = match &**self.phase.load() {
             NodePhase::Starting | NodePhase::Uninitialized { .. } | NodePhase::Removed { .. } => {
@@ -248,7 +267,13 @@ impl SharedNodeState {
                 needs_migration(&unsealed.key_store.bundle.load().config)
             }
         };
-        is_pending.then(|| self.hsm.is_migration_allowed())
+        if !is_pending {
+            None
+        } else if self.hsm.is_migration_allowed() {
+            Some(PendingMigration::Authorized)
+        } else {
+            Some(PendingMigration::NeedsAuthorization)
+        }
     }
 
     /// The health of the seal that this node needs in `phase`.
@@ -312,10 +337,14 @@ impl SharedNodeState {
         {
             warnings.push(NO_HSM_WARNING.to_owned());
         }
-        if let Some((provided, needed)) = self.restorer.unseal_keys.progress() {
+        if let Some(ShareProgress {
+            provided,
+            threshold,
+        }) = self.restorer.unseal_keys.progress()
+        {
             warnings.push(format!(
                 "a restore is waiting for the snapshot's unseal keys (`operator unseal`): \
-                 {provided} of {needed} provided"
+                 {provided} of {threshold} provided"
             ));
         }
         if self.config.disable_sealwrap {
@@ -328,8 +357,12 @@ impl SharedNodeState {
         match self.migration_state() {
             _ if self.config.break_glass => warnings.push(BREAK_GLASS_WARNING.to_owned()),
             None => {}
-            Some(false) => warnings.push(MIGRATION_NEEDED_WARNING.to_owned()),
-            Some(true) => warnings.push(MIGRATION_PENDING_WARNING.to_owned()),
+            Some(PendingMigration::NeedsAuthorization) => {
+                warnings.push(MIGRATION_NEEDED_WARNING.to_owned())
+            }
+            Some(PendingMigration::Authorized) => {
+                warnings.push(MIGRATION_PENDING_WARNING.to_owned())
+            }
         }
 
         if let Some(reason) = self.proof_failure() {
@@ -368,7 +401,7 @@ pub(crate) async fn create_cluster_from_snapshot(
     upload: BodyStream,
     options: RestoreOptions,
 ) -> Result<SnapshotReport, SnapshotError> {
-    let permit = shared.restorer.try_acquire(options.verify_only)?;
+    let permit = shared.restorer.try_acquire(RestoreKind::of(options))?;
     let options = RestoreOptions {
         creates_cluster: true,
         ..options

@@ -15,7 +15,9 @@ use strongroom_seal::{
     config::KeyOrigin,
     hsm::{self, Hsm, HsmError, RemoteKey as _, SealHealth},
 };
-use strongroom_server::{CloudKmsKey, SealBundle, TransitSealKey, build_seals, harden};
+use strongroom_server::{
+    CloudKmsKey, MemoryLocking, SealBundle, TransitSealKey, build_seals, harden,
+};
 
 use super::{CheckStatus, DiagnoseReport, LocalServerState, listeners};
 
@@ -110,7 +112,7 @@ async fn check_stopped(config: &ServerConfig, report: &mut DiagnoseReport) {
     };
 
     // Harden the process before any key is in memory. A failure is only a warning: the server's service may have other limits than this shell.
-    if let Err(error) = harden(!config.disable_mlock) {
+    if let Err(error) = harden(MemoryLocking::configured(config)) {
         report.add("Memory", CheckStatus::Warn, format_chain(&error));
     }
 

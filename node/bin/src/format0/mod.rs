@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use strongroom_config::{SealSettings, ServerConfig};
 use strongroom_raft::RaftIdentity;
 use strongroom_seal::hsm::Hsm;
-use strongroom_server::{RestoreCandidate, bootstrap, build_seals, harden};
+use strongroom_server::{MemoryLocking, RestoreCandidate, bootstrap, build_seals, harden};
 use tokio::runtime::Runtime;
 
 use self::{
@@ -61,7 +61,7 @@ pub(crate) fn convert(
     let workspace = ConvertWorkspace::create(options.to, options.from)?;
     seal.pin_guard_path = workspace.prepare_pin_guard(&seal.pin_guard_path, options.from)?;
 
-    harden(!config.disable_mlock).map_err(ConvertError::step)?;
+    harden(MemoryLocking::configured(&config)).map_err(ConvertError::step)?;
     let runtime = Runtime::new().map_err(ConvertError::step)?;
     let hsm =
         runtime.block_on(async { Hsm::with_seals(build_seals(&config.seals(), &config), false) });

@@ -24,7 +24,8 @@ use strongroom_seal::{
     wrap::SealWrapper,
 };
 use strongroom_server::{
-    BarrierPort, KEYRING, RECOVERY_KEY, ROOT_KEY, SealBundle, SealWrapPort, is_format0,
+    BarrierPort, BundlePosition, KEYRING, RECOVERY_KEY, ROOT_KEY, SealBundle, SealWrapPort,
+    is_format0,
 };
 use tokio::runtime::Runtime;
 
@@ -170,7 +171,12 @@ fn decrypt_keyring(
         })
     };
     let config = SealConfig::from_json(row(SEAL_CONFIG)?).map_err(ConvertError::step)?;
-    let bundle = SealBundle::new((0, 0), 0, config, row(ROOT_KEY)?, row(KEYRING)?);
+    let bundle = SealBundle::new(
+        BundlePosition::default(),
+        config,
+        row(ROOT_KEY)?,
+        row(KEYRING)?,
+    );
 
     let keyring = runtime.block_on(bundle.open(hsm));
     let keyring = keyring.map_err(ConvertError::Keyring)?;

@@ -17,7 +17,7 @@ use rustix::process::{Resource, getrlimit};
 use strongroom_base::{clock, errors::format_chain};
 use strongroom_cli::{CliError, CommandContext, options::RunCommand, progress::ProgressPrinter};
 use strongroom_import::ConversionOptions;
-use strongroom_server::harden;
+use strongroom_server::{MemoryLocking, harden};
 
 use self::{cluster::ImportClient, report::ImportOutcome};
 
@@ -81,9 +81,7 @@ impl ImportCommand {
 
         protect_memory()?;
         let mut progress = ProgressPrinter::new(&mut *cx.err);
-        let opened = unlock::open(snapshot, self.from_seal.as_deref(), &mut |read, size| {
-            progress.update("Reading the snapshot", read, size);
-        })?;
+        let opened = unlock::open(snapshot, self.from_seal.as_deref(), &mut progress)?;
 
         let options = ConversionOptions {
             seal_wrap: self.seal_wrap,
@@ -124,7 +122,10 @@ impl ImportCommand {
 /// Disables core dumps. Locks memory only if the memlock limit is unlimited, because under a limit a later allocation would fail.
 fn protect_memory() -> Result<(), CliError> {
     let may_lock = getrlimit(Resource::Memlock).current.is_none();
-    let hardened = harden(may_lock).or_else(|_| harden(false));
+    if may_lock && harden(MemoryLocking::Enabled).is_ok() {
+        return Ok(());
+    }
+    let hardened = harden(MemoryLocking::Disabled);
     hardened.map_err(|error| CliError::Local(format_chain(&error)))
 }
 

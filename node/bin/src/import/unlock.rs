@@ -9,7 +9,7 @@ mod shares;
 use std::{fs::File, path::Path};
 
 use strongroom_base::{environment::Environment, errors::format_chain};
-use strongroom_cli::CliError;
+use strongroom_cli::{CliError, progress::ProgressPrinter};
 use strongroom_config::{SealSettings, load_source_seal};
 use strongroom_import::{
     ImportError, SourceSnapshot,
@@ -29,11 +29,11 @@ pub(super) struct UnlockedSnapshot {
     pub(super) sha256: String,
 }
 
-/// Reads and decrypts the snapshot. Blocks, and must not run inside an async runtime. `progress` is called with the bytes read and the size of the file.
+/// Reads and decrypts the snapshot. Blocks, and must not run inside an async runtime.
 pub(super) fn open(
     snapshot: &Path,
     from_seal: Option<&Path>,
-    progress: &mut dyn FnMut(u64, u64),
+    progress: &mut ProgressPrinter<'_>,
 ) -> Result<UnlockedSnapshot, CliError> {
     let opened = read_and_open(snapshot, from_seal, progress);
     opened.map_err(|reason| {
@@ -44,13 +44,13 @@ pub(super) fn open(
 fn read_and_open(
     path: &Path,
     from_seal: Option<&Path>,
-    progress: &mut dyn FnMut(u64, u64),
+    progress: &mut ProgressPrinter<'_>,
 ) -> Result<UnlockedSnapshot, ImportError> {
     let mut file = File::open(path).map_err(|error| ImportError::Io(error.to_string()))?;
     let size = file.metadata().map_or(0, |metadata| metadata.len());
     // A pipe has no size.
-    let snapshot =
-        EncryptedSourceSnapshot::read(&mut file, &mut |read| progress(read, size.max(read)))?;
+    let mut show_progress = |read| progress.update("Reading the snapshot", read, size.max(read));
+    let snapshot = EncryptedSourceSnapshot::read(&mut file, &mut show_progress)?;
     let sha256 = snapshot.sha256().to_owned();
 
     let source = match (snapshot.seal(), from_seal) {

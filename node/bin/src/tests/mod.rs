@@ -10,7 +10,11 @@ use std::{
 
 use strongroom_base::environment::Environment;
 
-use crate::{commands::clap_command, run::run, version::VERSION_LINE};
+use crate::{
+    commands::clap_command,
+    run::{Terminals, run},
+    version::VERSION_LINE,
+};
 
 mod cluster;
 mod commands;
@@ -109,7 +113,7 @@ fn execute(line: &str, variables: &[(&str, &str)], input: &str) -> Outcome {
         &mut input.as_bytes(),
         &mut out,
         &mut err,
-        (false, false),
+        Terminals::default(),
     );
     Outcome {
         code,

@@ -32,7 +32,9 @@ use strongroom_seal::{
 use tokio::io::AsyncWriteExt as _;
 
 use super::snapshot_error::{archive_error, bad_snapshot, spool_error, unavailable};
-use crate::keys::bundle::{KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY, SealBundle};
+use crate::keys::bundle::{
+    BundlePosition, KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY, SealBundle,
+};
 
 /// An upload fails if no data arrives for this long.
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -96,7 +98,12 @@ impl RestoreCandidate {
         };
         let required_keys = collector.finish().map_err(bad_snapshot)?;
         let config = required_keys.config.clone();
-        let bundle = SealBundle::new((0, 0), 0, config, core_row(ROOT_KEY)?, core_row(KEYRING)?);
+        let bundle = SealBundle::new(
+            BundlePosition::default(),
+            config,
+            core_row(ROOT_KEY)?,
+            core_row(KEYRING)?,
+        );
         Ok(Self {
             file,
             verified,
@@ -123,7 +130,12 @@ impl RestoreCandidate {
     /// Returns the snapshot's seal bundle with its keyring replaced by `keyring`.
     pub(crate) fn bundle_with_keyring(&self, keyring: &[u8]) -> SealBundle {
         let root_key = self.core_rows.get(ROOT_KEY).cloned().unwrap_or_default();
-        SealBundle::new((0, 0), 0, self.bundle.config.clone(), &root_key, keyring)
+        SealBundle::new(
+            BundlePosition::default(),
+            self.bundle.config.clone(),
+            &root_key,
+            keyring,
+        )
     }
 
     /// Rejects a snapshot of format 0, which can be recognized only with its keys.

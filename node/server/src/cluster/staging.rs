@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use strongroom_backup::snapshot::archive::{self, ArchiveError, Whole};
-use strongroom_core::ports::SnapshotError;
+use strongroom_core::{ports::SnapshotError, restore::RestoreOptions};
 use strongroom_raft::{
     ApplyOutcome, Command, Op, ProposeError, Raft, RestoreEnd, RestoreStep, RowSum,
 };
@@ -41,46 +41,70 @@ pub(crate) struct RestoreCoordinator {
     pub(crate) unseal_keys: SnapshotUnsealKeys,
 }
 
+/// The two operations of which one each may run at a time.
+#[derive(Clone, Copy)]
+pub(crate) enum RestoreKind {
+    Restore,
+    /// Runs the checks of a restore, and changes nothing.
+    Verification,
+}
+
+impl RestoreKind {
+    pub(crate) fn of(options: RestoreOptions) -> Self {
+        if options.verify_only {
+            Self::Verification
+        } else {
+            Self::Restore
+        }
+    }
+}
+
+/// The result of a step that has reached the log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StepOutcome {
+    Applied,
+    /// One of the step's conditions does not hold, so it has changed nothing. The rows stay staged.
+    ConditionFailed,
+}
+
 /// Held while a restore or a verification runs.
 pub(crate) struct RestorePermit {
     coordinator: Arc<RestoreCoordinator>,
-    verify_only: bool,
+    kind: RestoreKind,
     pub(crate) id: RestoreId,
 }
 
 impl RestoreCoordinator {
     pub(crate) fn try_acquire(
         self: &Arc<Self>,
-        verify_only: bool,
+        kind: RestoreKind,
     ) -> Result<RestorePermit, SnapshotError> {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| unavailable(error.to_string()))?;
-        let mut current = self.lock_slot(verify_only);
+        let mut current = self.lock_slot(kind);
         if current.is_some() {
-            let operation = if verify_only {
-                "verification"
-            } else {
-                "restore"
+            let operation = match kind {
+                RestoreKind::Restore => "restore",
+                RestoreKind::Verification => "verification",
             };
             return Err(unavailable(format!("another {operation} is running")));
         }
         *current = Some(id);
         Ok(RestorePermit {
             coordinator: Arc::clone(self),
-            verify_only,
+            kind,
             id,
         })
     }
 
     pub(crate) fn lock_current_restore(&self) -> std::sync::MutexGuard<'_, Option<RestoreId>> {
-        self.lock_slot(false)
+        self.lock_slot(RestoreKind::Restore)
     }
 
-    fn lock_slot(&self, verify_only: bool) -> std::sync::MutexGuard<'_, Option<RestoreId>> {
-        let slot = if verify_only {
-            &self.current_verification
-        } else {
-            &self.current_restore
+    fn lock_slot(&self, kind: RestoreKind) -> std::sync::MutexGuard<'_, Option<RestoreId>> {
+        let slot = match kind {
+            RestoreKind::Restore => &self.current_restore,
+            RestoreKind::Verification => &self.current_verification,
         };
         slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -88,7 +112,7 @@ impl RestoreCoordinator {
 
 impl Drop for RestorePermit {
     fn drop(&mut self) {
-        *self.coordinator.lock_slot(self.verify_only) = None;
+        *self.coordinator.lock_slot(self.kind) = None;
     }
 }
 
@@ -101,11 +125,9 @@ pub(crate) async fn stage_and_commit(
 ) -> Result<(), SnapshotError> {
     let steps = async {
         stage(raft, id, candidate).await?;
-        let is_applied = commit_staged(raft, id, candidate, keyring, Vec::new(), || Ok(())).await?;
-        if is_applied {
-            Ok(())
-        } else {
-            Err(leadership_lost())
+        match commit_staged(raft, id, candidate, keyring, Vec::new(), || Ok(())).await? {
+            StepOutcome::Applied => Ok(()),
+            StepOutcome::ConditionFailed => Err(leadership_lost()),
         }
     };
     run_or_abort(raft, id, steps).await
@@ -145,7 +167,7 @@ pub(crate) async fn stage(
     Ok(())
 }
 
-/// Replaces the data with the staged rows, if `conditions` hold for the current data. Returns `false` if one does not, and the rows stay staged. `may_commit` is called right before each attempt.
+/// Replaces the data with the staged rows, if `conditions` hold for the current data. `may_commit` is called right before each attempt.
 pub(crate) async fn commit_staged(
     raft: &Raft,
     id: RestoreId,
@@ -153,7 +175,7 @@ pub(crate) async fn commit_staged(
     keyring: &[u8],
     conditions: Vec<Op>,
     may_commit: impl Fn() -> Result<(), SnapshotError>,
-) -> Result<bool, SnapshotError> {
+) -> Result<StepOutcome, SnapshotError> {
     let step = RestoreStep::Commit {
         id,
         rows: candidate.verified.rows.rows,
@@ -224,13 +246,13 @@ fn read_chunks(mut file: File, chunks: &mpsc::Sender<RowChunk>) -> Result<Whole,
     Ok(verified)
 }
 
-/// Commits one step of a restore. Returns `false` if a check among `extra_ops` has failed. Only a commit step can fail with `Unknown`, because no other step has a visible effect.
+/// Commits one step of a restore, with its conditions among `extra_ops`. Only a commit step can fail with `Unknown`, because no other step has a visible effect.
 pub(crate) async fn propose_step(
     raft: &Raft,
     step: RestoreStep,
     extra_ops: Vec<Op>,
     may_propose: impl Fn() -> Result<(), SnapshotError>,
-) -> Result<bool, SnapshotError> {
+) -> Result<StepOutcome, SnapshotError> {
     let is_commit = matches!(step, RestoreStep::Commit { .. });
     let mut ops = vec![Op::Restore(step)];
     ops.extend(extra_ops);
@@ -243,9 +265,9 @@ pub(crate) async fn propose_step(
     loop {
         may_propose()?;
         match raft.propose(command.clone(), deadline).await {
-            Ok(applied) if applied.is_applied() => return Ok(true),
+            Ok(applied) if applied.is_applied() => return Ok(StepOutcome::Applied),
             Ok(applied) if matches!(applied.outcome, ApplyOutcome::CheckFailed { op: 1.. }) => {
-                return Ok(false);
+                return Ok(StepOutcome::ConditionFailed);
             }
             Ok(_) => return Err(leadership_lost()),
             Err(ProposeError::Busy | ProposeError::NoQuorum) if Instant::now() < deadline => {

@@ -50,6 +50,14 @@ pub struct SealBundle {
     keyring: String,
 }
 
+/// Where in the log a bundle's parts were written; see the fields of [`SealBundle`]. The default is for parts that are not in the log.
+#[derive(Clone, Copy, Default)]
+pub struct BundlePosition {
+    pub index: u64,
+    pub keyring_at: u64,
+    pub restores: u64,
+}
+
 /// The reason that a bundle could not be read or stored.
 #[derive(Debug, thiserror::Error)]
 pub enum BundleError {
@@ -77,19 +85,18 @@ pub enum OpenKeyringError {
 }
 
 impl SealBundle {
-    /// Creates a bundle of parts as stored at log index `index`, with the keyring at `keyring_at`, after `restores` restores.
+    /// Creates a bundle of parts as they are stored.
     pub fn new(
-        (index, restores): (u64, u64),
-        keyring_at: u64,
+        position: BundlePosition,
         config: SealConfig,
         root_key: &[u8],
         keyring: &[u8],
     ) -> Self {
         Self {
             format: FORMAT,
-            index,
-            keyring_at,
-            restores,
+            index: position.index,
+            keyring_at: position.keyring_at,
+            restores: position.restores,
             config,
             root_key: BASE64.encode(root_key),
             keyring: BASE64.encode(keyring),
@@ -147,23 +154,21 @@ impl SealBundle {
 
     fn read_from_state(state: &RaftState, restores: u64) -> Result<Option<Self>, BundleError> {
         let read_row = |name| state.get_at(restores, &core_key(name));
-        let (Some(config), Some(root_key), Some(keyring)) = (
+        let (Some((config_at, config)), Some((root_key_at, root_key)), Some((keyring_at, keyring))) = (
             read_row(SEAL_CONFIG)?,
             read_row(ROOT_KEY)?,
             read_row(KEYRING)?,
         ) else {
             return Ok(None);
         };
-        let parsed = SealConfig::from_json(&config.1)
+        let parsed = SealConfig::from_json(&config)
             .map_err(|error| BundleError::Damaged(error.to_string()))?;
-        let index = config.0.max(root_key.0).max(keyring.0);
-        Ok(Some(Self::new(
-            (index, restores),
-            keyring.0,
-            parsed,
-            &root_key.1,
-            &keyring.1,
-        )))
+        let position = BundlePosition {
+            index: config_at.max(root_key_at).max(keyring_at),
+            keyring_at,
+            restores,
+        };
+        Ok(Some(Self::new(position, parsed, &root_key, &keyring)))
     }
 
     /// Whether `dir` has a `seal.json`. Also `true` if that cannot be determined.

@@ -21,7 +21,7 @@ use strongroom_seal::{
 
 use super::{
     adapters,
-    bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT, SealBundle},
+    bundle::{BundlePosition, KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT, SealBundle},
 };
 
 /// The limit for committing one change.
@@ -112,13 +112,11 @@ impl CoreRows {
     pub(crate) fn bundle(&self) -> Result<SealBundle, CoreRowError> {
         let root_key = self.require(ROOT_KEY)?;
         let keyring = self.require(KEYRING)?;
-        Ok(SealBundle::new(
-            (0, self.restores),
-            0,
-            self.config()?,
-            root_key,
-            keyring,
-        ))
+        let position = BundlePosition {
+            restores: self.restores,
+            ..BundlePosition::default()
+        };
+        Ok(SealBundle::new(position, self.config()?, root_key, keyring))
     }
 
     pub(crate) async fn put_config(

@@ -34,6 +34,12 @@ pub(crate) enum SnapshotUnsealProgress {
     Invalid,
 }
 
+/// How many shares operators have provided, and how many are needed.
+pub(crate) struct ShareProgress {
+    pub(crate) provided: usize,
+    pub(crate) threshold: u8,
+}
+
 impl SnapshotUnsealKeys {
     /// Starts accepting the unseal keys of `config`. Shares that were already provided for it are kept.
     pub(crate) fn request(&self, config: &SealConfig) {
@@ -48,14 +54,14 @@ impl SnapshotUnsealKeys {
         });
     }
 
-    /// Returns the number of shares provided and the threshold, or `None` if no shares are expected.
-    pub(crate) fn progress(&self) -> Option<(usize, u8)> {
+    /// Returns `None` if no shares are expected.
+    pub(crate) fn progress(&self) -> Option<ShareProgress> {
         let pending = self.lock_pending();
         let pending = pending.as_ref()?;
-        Some((
-            pending.attempt.share_count(),
-            pending.config.recovery().threshold,
-        ))
+        Some(ShareProgress {
+            provided: pending.attempt.share_count(),
+            threshold: pending.config.recovery().threshold,
+        })
     }
 
     /// Adds a share, and passes the key to `hsm` when it is complete. Returns `None` if no shares are expected.

@@ -256,9 +256,9 @@ async fn renew_token_loop(settings: Arc<TransitSealConfig>) {
     let mut last_reason = String::new();
     loop {
         let delay = match renew_token(&settings).await {
-            Ok(Some(seconds)) => {
+            Ok(Some(ttl)) => {
                 last_reason.clear();
-                Duration::from_secs(seconds.div_ceil(2)).min(MAX_RENEW_INTERVAL)
+                Duration::from_secs(ttl.as_secs().div_ceil(2)).min(MAX_RENEW_INTERVAL)
             }
             // The token never expires, or is not renewable, which `renew_token` has logged.
             Ok(None) => return,
@@ -276,8 +276,10 @@ async fn renew_token_loop(settings: Arc<TransitSealConfig>) {
     }
 }
 
-/// Renews the token, and returns its new TTL in seconds, or `None` if there is nothing to renew.
-async fn renew_token(settings: &TransitSealConfig) -> Result<Option<u64>, TransitRequestError> {
+/// Renews the token, and returns its new TTL, or `None` if there is nothing to renew.
+async fn renew_token(
+    settings: &TransitSealConfig,
+) -> Result<Option<Duration>, TransitRequestError> {
     let no_body = Zeroizing::default();
     let lookup = send(settings, Method::GET, "auth/token/lookup-self", no_body).await?;
     let data = lookup.data.unwrap_or_default();
@@ -296,7 +298,7 @@ async fn renew_token(settings: &TransitSealConfig) -> Result<Option<u64>, Transi
     let empty_object = Zeroizing::new("{}".to_owned());
     let response = send(settings, Method::PUT, "auth/token/renew-self", empty_object).await?;
     match response.auth {
-        Some(auth) if auth.lease_duration > 0 => Ok(Some(auth.lease_duration)),
+        Some(auth) if auth.lease_duration > 0 => Ok(Some(Duration::from_secs(auth.lease_duration))),
         Some(_) | None => Err(TransitRequestError::NoTtl),
     }
 }

@@ -24,7 +24,7 @@ use crate::{
     },
     keys::bundle::SealBundle,
     restore::checks,
-    shared::{NodePhase, SNAPSHOT_NEEDS_UNSEAL_KEYS, SharedNodeState},
+    shared::{JoinSource, NodePhase, SNAPSHOT_NEEDS_UNSEAL_KEYS, SharedNodeState},
 };
 
 /// How long the response to an init waits for the node to serve. The keys exist by then, so the response is sent in any case.
@@ -80,6 +80,7 @@ pub(crate) async fn check_snapshot(
     if shared.hsm.health_for(Some(seal_config)) == SealHealth::Locked {
         shared.set_phase(NodePhase::Joining {
             config: seal_config.clone(),
+            source: JoinSource::Snapshot,
             reason: SNAPSHOT_NEEDS_UNSEAL_KEYS.to_owned(),
         });
         return Err(SnapshotError::Unavailable(
@@ -89,7 +90,10 @@ pub(crate) async fn check_snapshot(
 
     let was_waiting = matches!(
         &**shared.phase.load(),
-        NodePhase::Joining { reason, .. } if reason == SNAPSHOT_NEEDS_UNSEAL_KEYS
+        NodePhase::Joining {
+            source: JoinSource::Snapshot,
+            ..
+        }
     );
     if was_waiting && options.verify_only {
         shared.set_phase(NodePhase::Uninitialized { reason: None });

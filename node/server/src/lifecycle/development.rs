@@ -88,7 +88,7 @@ async fn mount_secret(
         return Ok(());
     }
     let body = response.into_body().collect().await;
-    let body = body.map_err(|error| DevServerError::Mount(error.into()))?;
+    let body = body.map_err(DevServerError::Mount)?;
     let reason = String::from_utf8_lossy(&body.to_bytes()).trim().to_owned();
     Err(DevServerError::MountRefused(reason))
 }

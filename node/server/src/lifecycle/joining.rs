@@ -15,7 +15,7 @@ use crate::{
     cluster::join::{self, ChallengeOutcome, JoinTarget},
     keys::bundle::SealBundle,
     process::jittered,
-    shared::{NodePhase, SharedNodeState},
+    shared::{JoinSource, NodePhase, SharedNodeState},
 };
 
 /// The maximum number of nodes that are tried in turn. Each one that does not respond adds seconds to a round.
@@ -41,7 +41,11 @@ pub(crate) fn wait_for_unseal_keys(shared: &SharedNodeState, config: SealConfig)
     if !is_already_waiting {
         tracing::info!("found a cluster to join; {WAITING_FOR_UNSEAL_KEYS}");
     }
-    shared.set_phase(NodePhase::Joining { config, reason });
+    shared.set_phase(NodePhase::Joining {
+        config,
+        source: JoinSource::Peer,
+        reason,
+    });
 }
 
 /// Tries each target once, and returns the first challenge. Never resolves if there are no targets.

@@ -46,7 +46,7 @@ use crate::{
     },
     keys::bundle::SealBundle,
     process::jittered,
-    shared::{ALREADY_IN_CLUSTER, LifecycleRequest, NodePhase, SharedNodeState},
+    shared::{ALREADY_IN_CLUSTER, JoinSource, LifecycleRequest, NodePhase, SharedNodeState},
     stop::{SEALED_BY_REQUEST, shut_down_raft},
     tasks::feature_level,
 };
@@ -261,7 +261,11 @@ fn report_join_failure(shared: &SharedNodeState, error: &JoinError, last_reason:
         | NodePhase::Removed { .. } => None,
     };
     shared.set_phase(match joining {
-        Some(config) => NodePhase::Joining { config, reason },
+        Some(config) => NodePhase::Joining {
+            config,
+            source: JoinSource::Peer,
+            reason,
+        },
         None => NodePhase::Uninitialized {
             reason: Some(reason),
         },

@@ -21,7 +21,8 @@ pub(super) async fn recover(
     shared: &SharedNodeState,
     bundle: &SealBundle,
     stores: Stores,
-    (options, transport): (&RaftOptions, &RaftTransport),
+    options: &RaftOptions,
+    transport: &RaftTransport,
     stop: &CancellationToken,
 ) -> Result<Stores, NodeStartError> {
     let report_waiting = |reason: &str| {

@@ -113,7 +113,7 @@ pub(super) async fn start_unsealed_node(
     let recorded_level = recorded_level.map_err(|error| fatal(error.into()))?;
 
     let options = raft_options(config, identity.clone());
-    let stores = recover(shared, bundle, stores, (&options, &transport), stop).await?;
+    let stores = recover(shared, bundle, stores, &options, &transport, stop).await?;
     let raft = Raft::start(stores, options, Some(transport))
         .await
         .map_err(|error| fatal(error.into()))?;

@@ -68,6 +68,14 @@ pub(crate) struct NodeTlsIdentity {
     current: ArcSwap<ClusterTlsMaterial>,
 }
 
+/// The CAs that a node trusts.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct CaState {
+    pub(crate) digest: String,
+    /// Whether a CA rotation is in progress.
+    pub(crate) is_rotating: bool,
+}
+
 struct ClusterTlsMaterial {
     /// Digest of all trusted CAs, the signing CA first.
     ca_digest: String,
@@ -195,10 +203,12 @@ impl NodeTlsIdentity {
         Ok(())
     }
 
-    /// Returns the digest of the trusted CAs, and whether a CA rotation is in progress.
-    pub(crate) fn ca_state(&self) -> (String, bool) {
+    pub(crate) fn ca_state(&self) -> CaState {
         let current = self.current.load();
-        (current.ca_digest.clone(), current.is_rotating)
+        CaState {
+            digest: current.ca_digest.clone(),
+            is_rotating: current.is_rotating,
+        }
     }
 }
 
@@ -383,7 +393,7 @@ mod tests {
         let other = node_tls(&keyring, &ID, 2, &["x/1"]).unwrap();
         assert_eq!(one.server.alpn_protocols, vec![b"x/1".to_vec()]);
         assert!(meet(&one, &other));
-        let (before, _) = one.identity.ca_state();
+        let before = one.identity.ca_state().digest;
         let new = generate_ca(&ID).unwrap();
         keyring.prepare_ca(&new.certificate, &new.key);
         for still_changing in [true, true, false] {
@@ -393,10 +403,10 @@ mod tests {
             other.identity.reload_cas(&keyring).unwrap();
             assert!(meet(&one, &other));
             assert_eq!(one.identity.ca_state(), other.identity.ca_state());
-            assert_eq!(one.identity.ca_state().1, still_changing);
+            assert_eq!(one.identity.ca_state().is_rotating, still_changing);
             keyring.advance_ca();
         }
-        assert_ne!(one.identity.ca_state().0, before);
+        assert_ne!(one.identity.ca_state().digest, before);
         let foreign = node_tls(&super::tests::keyring(), &ID, 1, &["x/1"]).unwrap();
         assert!(!meet(&foreign, &other) && !meet(&other, &foreign));
     }

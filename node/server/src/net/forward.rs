@@ -174,11 +174,13 @@ impl Forwarder {
 
         let raft = self.raft.clone();
         // Uses a slot after those of the leader connections, which close when the member loses leadership.
-        let connecting = self
-            .pool
-            .get_or_connect((member, CONNECTIONS_PER_LEADER), async move {
-                http2_handshake(raft.dial_member(member, ALPN).await?).await
-            });
+        let slot = ConnectionSlot {
+            raft_id: member,
+            number: CONNECTIONS_PER_LEADER,
+        };
+        let connecting = self.pool.get_or_connect(slot, async move {
+            http2_handshake(raft.dial_member(member, ALPN).await?).await
+        });
 
         let exchange = async {
             let connected = connecting.await;
@@ -234,10 +236,10 @@ impl Forwarder {
         connect_deadline: Instant,
         deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardAttemptError> {
-        let slot = (
-            leader,
-            self.next_slot.fetch_add(1, Ordering::Relaxed) % CONNECTIONS_PER_LEADER,
-        );
+        let slot = ConnectionSlot {
+            raft_id: leader,
+            number: self.next_slot.fetch_add(1, Ordering::Relaxed) % CONNECTIONS_PER_LEADER,
+        };
         // Connecting has its own deadline, so that with an unreachable leader the caller still learns in time that nothing was sent.
         let raft = self.raft.clone();
         let connecting = self
@@ -292,15 +294,22 @@ impl Forwarder {
     }
 }
 
-/// The connections to other members, by Raft ID and slot number.
+/// One of the connections to a member.
+#[derive(PartialEq, Eq, Hash)]
+struct ConnectionSlot {
+    raft_id: u64,
+    number: usize,
+}
+
+/// The connections to other members.
 #[derive(Default)]
-struct ForwardConnectionPool(Mutex<HashMap<(u64, usize), SharedConnection>>);
+struct ForwardConnectionPool(Mutex<HashMap<ConnectionSlot, SharedConnection>>);
 
 impl ForwardConnectionPool {
     /// Returns the connection in `slot`. If there is none, all callers share one `connect` attempt: after a failover, a thousand waiting requests need only one connection, and all learn at once if it fails.
     fn get_or_connect(
         &self,
-        slot: (u64, usize),
+        slot: ConnectionSlot,
         connect: impl Future<Output = Result<RequestSender, ConnectError>> + Send + 'static,
     ) -> SharedConnection {
         let mut pool = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -480,7 +489,11 @@ mod tests {
         let connection = || {
             let attempts = Arc::clone(&attempts);
             let mut fail = fail.subscribe();
-            pool.get_or_connect((1, 0), async move {
+            let slot = ConnectionSlot {
+                raft_id: 1,
+                number: 0,
+            };
+            pool.get_or_connect(slot, async move {
                 attempts.fetch_add(1, Ordering::Relaxed);
                 fail.wait_for(|fail| *fail).await.unwrap();
                 Err(DialError::NoNetwork.into())

@@ -23,9 +23,7 @@ use crate::{
         unseal_attempt::UnsealAttempt,
     },
     rotation::recovery,
-    shared::{
-        NodePhase, REMOVED_MESSAGE, SNAPSHOT_NEEDS_UNSEAL_KEYS, STARTING_MESSAGE, SharedNodeState,
-    },
+    shared::{JoinSource, NodePhase, REMOVED_MESSAGE, STARTING_MESSAGE, SharedNodeState},
     unsealed_node::UnsealedNode,
 };
 
@@ -91,7 +89,8 @@ pub(crate) async fn handle_unseal_step(
     };
     if !is_valid {
         // These may be the first shares of a snapshot's unseal key, whose threshold is higher.
-        if matches!(shared.restorer.unseal_keys.progress(), Some((1.., _)))
+        let snapshot_shares = shared.restorer.unseal_keys.progress();
+        if snapshot_shares.is_some_and(|progress| progress.provided > 0)
             && !migrate
             && unsealed.is_some()
         {
@@ -261,7 +260,7 @@ async fn wait_until_serving(shared: &SharedNodeState) {
     let is_serving = || match &**shared.phase.load() {
         NodePhase::Unsealed(unsealed) => unsealed.core().is_some(),
         // The join cannot proceed until operators provide the snapshot's unseal keys.
-        NodePhase::Joining { reason, .. } => reason == SNAPSHOT_NEEDS_UNSEAL_KEYS,
+        NodePhase::Joining { source, .. } => matches!(source, JoinSource::Snapshot),
         NodePhase::Starting
         | NodePhase::Uninitialized { .. }
         | NodePhase::Sealed { .. }

@@ -7,6 +7,23 @@ use rustix::{
     process::{DumpableBehavior, Resource, Rlimit, getrlimit, set_dumpable_behavior, setrlimit},
 };
 
+/// Whether all current and future memory is locked, so that no key reaches swap.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum MemoryLocking {
+    Enabled,
+    Disabled,
+}
+
+impl MemoryLocking {
+    pub fn configured(config: &strongroom_config::ServerConfig) -> Self {
+        if config.disable_mlock {
+            Self::Disabled
+        } else {
+            Self::Enabled
+        }
+    }
+}
+
 /// Why the process could not be hardened.
 #[derive(Debug, thiserror::Error)]
 pub enum HardenError {
@@ -32,8 +49,8 @@ fn raise_open_file_limit() {
     }
 }
 
-/// Disables core dumps and raises the open file limit. With `lock_memory`, also locks all current and future memory.
-pub fn harden(lock_memory: bool) -> Result<(), HardenError> {
+/// Disables core dumps, raises the open file limit, and locks memory as `locking` says.
+pub fn harden(locking: MemoryLocking) -> Result<(), HardenError> {
     let zero_limit = Rlimit {
         current: Some(0),
         maximum: Some(0),
@@ -42,7 +59,7 @@ pub fn harden(lock_memory: bool) -> Result<(), HardenError> {
     set_dumpable_behavior(DumpableBehavior::NotDumpable)
         .map_err(|e| HardenError::CoreDumps(e.into()))?;
     raise_open_file_limit();
-    if lock_memory {
+    if locking == MemoryLocking::Enabled {
         // ONFAULT: only pages that are used are locked, so reserved thread stacks cost nothing.
         let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
         mlockall(flags).map_err(|e| HardenError::LockMemory(e.into()))?;

@@ -7,7 +7,7 @@ use strongroom_base::{environment::parse_bool, errors::format_chain};
 use strongroom_config::{LogFormat, LogLevel, ServerConfig};
 use strongroom_seal::hsm::helper::{self, HsmHelperConfig};
 
-use super::harden::harden;
+use super::harden::{MemoryLocking, harden};
 
 /// The first argument of a helper process. The command is internal and appears in no help text.
 pub const COMMAND: &str = "hsm-helper";
@@ -35,7 +35,7 @@ pub fn main(arguments: &[String], init_logging: fn(LogLevel, LogFormat)) -> u8 {
     let Some(HelperArguments {
         log_level,
         log_format,
-        lock_memory,
+        memory_locking,
     }) = parse(arguments)
     else {
         eprintln!("{COMMAND} is started by the server and cannot be run directly");
@@ -46,7 +46,7 @@ pub fn main(arguments: &[String], init_logging: fn(LogLevel, LogFormat)) -> u8 {
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "1000") {
         tracing::info!(%error, "the HSM helper process could not raise its OOM score");
     }
-    match serve(lock_memory) {
+    match serve(memory_locking) {
         Ok(()) => 0,
         Err(error) => {
             tracing::error!(
@@ -62,7 +62,7 @@ pub fn main(arguments: &[String], init_logging: fn(LogLevel, LogFormat)) -> u8 {
 struct HelperArguments {
     log_level: LogLevel,
     log_format: LogFormat,
-    lock_memory: bool,
+    memory_locking: MemoryLocking,
 }
 
 fn parse(arguments: &[String]) -> Option<HelperArguments> {
@@ -72,12 +72,16 @@ fn parse(arguments: &[String]) -> Option<HelperArguments> {
     Some(HelperArguments {
         log_level: LogLevel::parse(level)?,
         log_format: LogFormat::parse(format)?,
-        lock_memory: parse_bool(lock_memory)?,
+        memory_locking: if parse_bool(lock_memory)? {
+            MemoryLocking::Enabled
+        } else {
+            MemoryLocking::Disabled
+        },
     })
 }
 
-fn serve(lock_memory: bool) -> Result<(), Box<dyn std::error::Error>> {
-    harden(lock_memory)?;
+fn serve(memory_locking: MemoryLocking) -> Result<(), Box<dyn std::error::Error>> {
+    harden(memory_locking)?;
     // Kills a helper that is stuck and would not notice that its socket is closed.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     Ok(helper::serve()?)

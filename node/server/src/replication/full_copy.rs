@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     backup::continuous,
-    cluster::staging::{RestorePermit, propose_step},
+    cluster::staging::{RestoreKind, RestorePermit, StepOutcome, propose_step},
     handles::ActiveCore,
     keys::{
         bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_INTENT},
@@ -75,7 +75,10 @@ impl<'c> FullCopy<'c> {
             seal_key: served.keys.in_use().seal_key,
             served,
             local: LocalKeys::new(&barrier)?,
-            turn: dr.restorer.try_acquire(false).map_err(error_text)?,
+            turn: dr
+                .restorer
+                .try_acquire(RestoreKind::Restore)
+                .map_err(error_text)?,
             dr,
             upstream,
             keys,
@@ -104,7 +107,7 @@ impl<'c> FullCopy<'c> {
         Err("this cluster's seal key was replaced, so the full copy starts again".to_owned())
     }
 
-    async fn step(&self, step: RestoreStep, more: Vec<Op>) -> Result<bool, String> {
+    async fn step(&self, step: RestoreStep, more: Vec<Op>) -> Result<StepOutcome, String> {
         let stepped = propose_step(&self.dr.cluster.raft, step, more, || Ok(())).await;
         stepped.map_err(|error| format!("storing a full copy failed: {error}"))
     }
@@ -161,7 +164,7 @@ impl<'c> FullCopy<'c> {
             };
             let mut ops = Box::pin(self.core_parameters(&at)).await?;
             ops.extend(Box::pin(self.local_values()).await?);
-            if self.step(step, ops).await? {
+            if self.step(step, ops).await? == StepOutcome::Applied {
                 tracing::info!(
                     records = self.sum.rows,
                     "the full copy from the DR primary has replaced this cluster's data"

@@ -39,7 +39,10 @@ use crate::{
     cluster::{
         candidate::RestoreCandidate,
         snapshot_error::{bad_snapshot, leadership_lost, unavailable},
-        staging::{self, RESTORE_RETRY_DELAY, RESTORE_STEP_TIMEOUT, RestoreCoordinator, RestoreId},
+        staging::{
+            self, RESTORE_RETRY_DELAY, RESTORE_STEP_TIMEOUT, RestoreCoordinator, RestoreId,
+            RestoreKind, StepOutcome,
+        },
     },
     handles::{NodeClusterHandle, ServingHandle},
     keys::core_rows::CoreRows,
@@ -63,7 +66,10 @@ pub(crate) async fn restore(
     options: RestoreOptions,
 ) -> Result<SnapshotReport, SnapshotError> {
     let force = options.force;
-    let permit = context.prover.restorer.try_acquire(options.verify_only)?;
+    let permit = context
+        .prover
+        .restorer
+        .try_acquire(RestoreKind::of(options))?;
     let options = RestoreOptions {
         creates_cluster: false,
         ..options
@@ -156,7 +162,7 @@ async fn commit(
             Ok(())
         };
 
-        let is_committed = staging::commit_staged(
+        let outcome = staging::commit_staged(
             raft,
             id,
             candidate,
@@ -165,7 +171,7 @@ async fn commit(
             may_commit,
         )
         .await?;
-        if is_committed {
+        if outcome == StepOutcome::Applied {
             return Ok(checked.report);
         }
         tracing::info!("the cluster's keys have changed during the restore; checking again");

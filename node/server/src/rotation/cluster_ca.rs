@@ -60,15 +60,15 @@ pub(crate) async fn run(
     let mut last_reason = String::new();
     loop {
         tokio::time::sleep(jittered(POLL_INTERVAL)).await;
-        let (digest, is_rotating) = key_store.identity.ca_state();
-        if !is_rotating {
+        let cas = key_store.identity.ca_state();
+        if !cas.is_rotating {
             continue;
         }
         let Some(active_core) = serving.active_core() else {
             continue;
         };
 
-        let reason = match advance(&cluster, &key_store, &active_core, &digest).await {
+        let reason = match advance(&cluster, &key_store, &active_core, &cas.digest).await {
             Ok(waits_for) => waits_for,
             Err(error) => format_chain(&error),
         };

@@ -45,6 +45,15 @@ pub(super) struct MemberKeyRecord {
     pub(super) seals: Vec<String>,
 }
 
+/// Whether this node has the unseal key that a new seal key would need.
+#[derive(PartialEq, Eq)]
+pub(super) enum UnsealKeyState {
+    /// It has the key, or its seal needs none.
+    Ready,
+    /// Operators must provide the key to this node.
+    NeedsOperators,
+}
+
 /// Records which keys this node has, for the leader to read.
 pub(super) async fn publish_key_record(
     host: &HostHandle,
@@ -72,7 +81,7 @@ pub(super) async fn publish_key_record(
     if let Some(version) = prepared
         && !host.hsm.has_key(version)
         && (is_manual_unseal || last_key_search.elapsed() > KEY_SEARCH_INTERVAL)
-        && load_recovery_key_as_unseal_key(&cluster.raft, host).await?
+        && load_recovery_key_as_unseal_key(&cluster.raft, host).await? == UnsealKeyState::Ready
     {
         *last_key_search = Instant::now();
         let _guard = key_store.update_lock.lock().await;
@@ -131,16 +140,18 @@ pub(super) async fn members_not_matching(
     Ok(not_matching)
 }
 
-/// If the configured seal needs unseal keys, loads the recovery key as the unseal key: operators already hold its shares, and an unsealed node can read it, unless it comes from a rekey of unseal keys. Returns `false` if operators must provide the key to this node.
+/// If the configured seal needs unseal keys, loads the recovery key as the unseal key: operators already hold its shares, and an unsealed node can read it, unless it comes from a rekey of unseal keys.
 pub(super) async fn load_recovery_key_as_unseal_key(
     raft: &Raft,
     host: &HostHandle,
-) -> Result<bool, RotationStepError> {
+) -> Result<UnsealKeyState, RotationStepError> {
     if host.config.seal.needs_unseal_keys() {
         let rows = CoreRows::read(raft)?;
         let key = rows.require(RECOVERY_KEY)?;
         let key = host.hsm.unwrap_core(RECOVERY_KEY, key).await?;
-        return Ok(host.hsm.restore_unseal_key(&key));
+        if !host.hsm.restore_unseal_key(&key) {
+            return Ok(UnsealKeyState::NeedsOperators);
+        }
     }
-    Ok(true)
+    Ok(UnsealKeyState::Ready)
 }

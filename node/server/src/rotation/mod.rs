@@ -69,6 +69,14 @@ pub(crate) enum RequiredSeals {
     AvailableSeals,
 }
 
+/// What a step of the rewrap task leaves to do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RewrapBacklog {
+    /// Nothing, at least for this node.
+    Drained,
+    MorePending,
+}
+
 /// Adds a barrier key, which the whole cluster then encrypts with. See [`strongroom_core::ports::NodeKeyManagement::rotate_barrier_key`].
 pub(crate) async fn rotate_barrier_key(
     key_store: &KeyStore,
@@ -251,41 +259,47 @@ pub(crate) async fn run_rewrap(
         {
             // Not a failure: another node leads, this one is stopping, or a restore has replaced the data.
             Err(_) if serving.active_core().is_none() || !key_store.raft.role().is_ready_leader => {
-                Ok(false)
+                Ok(RewrapBacklog::Drained)
             }
-            outcome => outcome,
+            Err(error) => Err(error),
+            Ok(true) => Ok(RewrapBacklog::MorePending),
+            Ok(false) => Ok(RewrapBacklog::Drained),
         };
-        let has_more_work = match rewrap_step(&key_store, &active_core).await {
-            Ok(false) => converted,
+        let backlog = match rewrap_step(&key_store, &active_core).await {
+            Ok(RewrapBacklog::Drained) => converted,
             rewrapped => rewrapped,
         };
-        if matches!(has_more_work, Ok(true)) {
+        if matches!(backlog, Ok(RewrapBacklog::MorePending)) {
             fail_point("rewrap-step");
         }
 
-        pause = match has_more_work {
-            Ok(true) => {
+        pause = match backlog {
+            Ok(RewrapBacklog::MorePending) => {
                 (started.elapsed() * REWRAP_PAUSE_FACTOR).clamp(MIN_REWRAP_PAUSE, MAX_REWRAP_PAUSE)
             }
-            Ok(false) => REWRAP_IDLE_INTERVAL,
+            Ok(RewrapBacklog::Drained) => REWRAP_IDLE_INTERVAL,
             Err(_) => MAX_REWRAP_PAUSE,
         };
-        let failure = has_more_work.err().map(|error| format_chain(&error));
+        let failure = backlog.err().map(|error| format_chain(&error));
         if let Some(reason) = failure_log.failure_to_report(failure, Instant::now()) {
             tracing::warn!("re-encrypting data protected by old keys: {reason}");
         }
     }
 }
 
-/// Rewraps one batch of values or, when none are left, retires old barrier keys. Returns `true` if there may be more work.
-async fn rewrap_step(key_store: &KeyStore, active_core: &ActiveCore) -> Result<bool, StorageError> {
+/// Rewraps one batch of values or, when none are left, retires old barrier keys.
+async fn rewrap_step(
+    key_store: &KeyStore,
+    active_core: &ActiveCore,
+) -> Result<RewrapBacklog, StorageError> {
     let storage = active_core.core.storage();
     let deadline = Instant::now() + STEP_TIMEOUT;
     match rewrap::step(storage, clock::now_ms(), deadline).await {
+        Ok(true) => return Ok(RewrapBacklog::MorePending),
         Ok(false) => {}
         // The new leader continues the rewrap.
-        Err(StorageError::Store(StoreError::NotLeader)) => return Ok(false),
-        outcome => return outcome,
+        Err(StorageError::Store(StoreError::NotLeader)) => return Ok(RewrapBacklog::Drained),
+        Err(error) => return Err(error),
     }
 
     let terms = active_core.keys.barrier.terms();
@@ -294,7 +308,7 @@ async fn rewrap_step(key_store: &KeyStore, active_core: &ActiveCore) -> Result<b
         || active_core.keys.dr_role().is_secondary()
         || !rewrap::status(storage).await?.is_complete
     {
-        return Ok(false);
+        return Ok(RewrapBacklog::Drained);
     }
 
     let config = RotationConfig::load(storage).await?;
@@ -304,7 +318,7 @@ async fn rewrap_step(key_store: &KeyStore, active_core: &ActiveCore) -> Result<b
         .collect();
     let retired = config.retired(&installed, clock::now_ms());
     if retired.is_empty() {
-        return Ok(false);
+        return Ok(RewrapBacklog::Drained);
     }
 
     let change = |keyring: &mut Keyring| {
@@ -318,7 +332,7 @@ async fn rewrap_step(key_store: &KeyStore, active_core: &ActiveCore) -> Result<b
     };
     change_keyring(key_store, &RequestId::random(), deadline, change).await?;
     tracing::info!(terms = ?retired, "removed old barrier keys that no stored data needs");
-    Ok(false)
+    Ok(RewrapBacklog::Drained)
 }
 
 /// Rotates the barrier key whenever a rotation is due and this node leads. Runs for the lifetime of the node.

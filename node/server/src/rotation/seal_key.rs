@@ -43,7 +43,9 @@ use super::{
         KeyChangeStep, drop_pending_key, is_abandoned, members_failing_proof, plan_next_step,
     },
     key_history,
-    member_keys::{load_recovery_key_as_unseal_key, members_not_matching, publish_key_record},
+    member_keys::{
+        UnsealKeyState, load_recovery_key_as_unseal_key, members_not_matching, publish_key_record,
+    },
     state::SealKeyRotation,
 };
 use crate::{
@@ -184,7 +186,9 @@ async fn advance(
     };
 
     // There is an intent: create its key.
-    if !load_recovery_key_as_unseal_key(&rotation.cluster.raft, &rotation.host).await? {
+    let unseal_key =
+        load_recovery_key_as_unseal_key(&rotation.cluster.raft, &rotation.host).await?;
+    if unseal_key == UnsealKeyState::NeedsOperators {
         return Ok(Some(format!(
             "{NEEDS_UNSEAL_KEYS}; waiting for {} first",
             rotation.host.config.storage.node_id

@@ -12,27 +12,36 @@ use crate::handles::NodeClusterHandle;
 /// Timeout for one leadership transfer.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The Raft IDs and names of the other members that may lead.
-pub(super) fn candidates(cluster: &NodeClusterHandle) -> Vec<(u64, String)> {
+/// Another member that may lead.
+#[derive(Clone)]
+pub(super) struct Candidate {
+    raft_id: u64,
+    name: String,
+}
+
+pub(super) fn candidates(cluster: &NodeClusterHandle) -> Vec<Candidate> {
     let members = cluster.raft.status().members.into_iter();
     members
         .filter(|member| {
             member.voter && member.raft_id != cluster.raft_id && !member.info.leader_ineligible
         })
-        .map(|member| (member.raft_id, member.info.name))
+        .map(|member| Candidate {
+            raft_id: member.raft_id,
+            name: member.info.name,
+        })
         .collect()
 }
 
 /// Transfers leadership to the first candidate that passes `check` and accepts it, and returns its name. Checks `concurrency` candidates at a time, and gives up when this node no longer leads. Calls `on_failure` for each transfer that fails.
 pub(super) async fn to_first_eligible<F: Future<Output = bool>>(
     raft: &Raft,
-    candidates: Vec<(u64, String)>,
+    candidates: Vec<Candidate>,
     concurrency: usize,
     check: impl Fn(u64) -> F,
     mut on_failure: impl FnMut(String, TransferError),
 ) -> Option<String> {
-    let checks = stream::iter(candidates).map(|(member, name)| {
-        let passes = check(member);
+    let checks = stream::iter(candidates).map(|Candidate { raft_id, name }| {
+        let passes = check(raft_id);
         async move { passes.await.then_some(name) }
     });
     let mut checks = checks.buffer_unordered(concurrency);
