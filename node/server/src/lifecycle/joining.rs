@@ -7,12 +7,15 @@ use strongroom_raft::RaftIdentity;
 use strongroom_seal::config::SealConfig;
 use tokio::sync::oneshot;
 
-use super::{JOIN_RETRY_DELAY, stage::FatalError};
+use super::{
+    JOIN_RETRY_DELAY,
+    stage::{DataDirectoryError, FatalError},
+};
 use crate::{
     cluster::join::{self, ChallengeOutcome, JoinTarget},
     keys::bundle::SealBundle,
     process::jittered,
-    shared::{NodePhase, SharedNodeState},
+    shared::{JoinSource, NodePhase, SharedNodeState},
 };
 
 /// The maximum number of nodes that are tried in turn. Each one that does not respond adds seconds to a round.
@@ -38,7 +41,11 @@ pub(crate) fn wait_for_unseal_keys(shared: &SharedNodeState, config: SealConfig)
     if !is_already_waiting {
         tracing::info!("found a cluster to join; {WAITING_FOR_UNSEAL_KEYS}");
     }
-    shared.set_phase(NodePhase::Joining { config, reason });
+    shared.set_phase(NodePhase::Joining {
+        config,
+        source: JoinSource::Peer,
+        reason,
+    });
 }
 
 /// Tries each target once, and returns the first challenge. Never resolves if there are no targets.
@@ -196,13 +203,10 @@ pub(crate) fn configured_targets(shared: &SharedNodeState) -> Result<Vec<RetryJo
         // A configuration that all nodes share also names this node.
         .filter(|stanza| !stanza.target.matches_url(api_addr))
         .map(|stanza| {
-            let tls =
-                stanza
-                    .validated_tls_settings()
-                    .map_err(|error| FatalError::DataDirectory {
-                        dir: shared.config.storage.path.clone(),
-                        reason: format!("retry_join: {}", format_chain(&error)),
-                    })?;
+            let tls = stanza.validated_tls_settings().map_err(|error| {
+                let dir = &shared.config.storage.path;
+                FatalError::data_directory(dir, DataDirectoryError::RetryJoin(error))
+            })?;
             Ok(RetryJoin {
                 target: stanza.target.clone(),
                 tls,

@@ -26,6 +26,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use strongroom_base::errors::format_chain;
 use strongroom_core::{
     ports::{BodyStream, ClusterError, SnapshotError},
     restore::{RestoreOptions, SnapshotReport},
@@ -38,7 +39,10 @@ use crate::{
     cluster::{
         candidate::RestoreCandidate,
         snapshot_error::{bad_snapshot, leadership_lost, unavailable},
-        staging::{self, RESTORE_RETRY_DELAY, RESTORE_STEP_TIMEOUT, RestoreCoordinator, RestoreId},
+        staging::{
+            self, RESTORE_RETRY_DELAY, RESTORE_STEP_TIMEOUT, RestoreCoordinator, RestoreId,
+            RestoreKind, StepOutcome,
+        },
     },
     handles::{NodeClusterHandle, ServingHandle},
     keys::core_rows::CoreRows,
@@ -62,7 +66,10 @@ pub(crate) async fn restore(
     options: RestoreOptions,
 ) -> Result<SnapshotReport, SnapshotError> {
     let force = options.force;
-    let permit = context.prover.restorer.try_acquire(options.verify_only)?;
+    let permit = context
+        .prover
+        .restorer
+        .try_acquire(RestoreKind::of(options))?;
     let options = RestoreOptions {
         creates_cluster: false,
         ..options
@@ -155,7 +162,7 @@ async fn commit(
             Ok(())
         };
 
-        let is_committed = staging::commit_staged(
+        let outcome = staging::commit_staged(
             raft,
             id,
             candidate,
@@ -164,7 +171,7 @@ async fn commit(
             may_commit,
         )
         .await?;
-        if is_committed {
+        if outcome == StepOutcome::Applied {
             return Ok(checked.report);
         }
         tracing::info!("the cluster's keys have changed during the restore; checking again");
@@ -183,7 +190,8 @@ async fn agree_on_level<'r>(
 ) -> Result<Option<FeatureLevelAgreement<'r>>, SnapshotError> {
     let level = candidate.bundle.config.level();
     let active = CoreRows::read(&cluster.raft).and_then(|rows| rows.config());
-    if level <= active.map_err(unavailable)?.level() {
+    let active = active.map_err(|error| unavailable(format_chain(&error)))?;
+    if level <= active.level() {
         return Ok(None);
     }
     match FeatureLevelAgreement::reach(cluster, level).await {

@@ -14,11 +14,12 @@ use strongroom_core::{
 };
 use strongroom_raft::Raft;
 
+use super::error::RotationStepError;
 use crate::{
     handles::{ActiveCore, HostHandle, KeyStore, NodeClusterHandle},
     keys::{
         bundle::RECOVERY_KEY,
-        core_rows::{COMMIT_TIMEOUT, CoreRows, error_text},
+        core_rows::{COMMIT_TIMEOUT, CoreRows},
     },
 };
 
@@ -44,6 +45,15 @@ pub(super) struct MemberKeyRecord {
     pub(super) seals: Vec<String>,
 }
 
+/// Whether this node has the unseal key that a new seal key would need.
+#[derive(PartialEq, Eq)]
+pub(super) enum UnsealKeyState {
+    /// It has the key, or its seal needs none.
+    Ready,
+    /// Operators must provide the key to this node.
+    NeedsOperators,
+}
+
 /// Records which keys this node has, for the leader to read.
 pub(super) async fn publish_key_record(
     host: &HostHandle,
@@ -51,7 +61,7 @@ pub(super) async fn publish_key_record(
     key_store: &KeyStore,
     active_core: &ActiveCore,
     last_key_search: &mut Instant,
-) -> Result<(), String> {
+) -> Result<(), RotationStepError> {
     let bundle = key_store.bundle.load_full();
     let config = bundle.config.clone();
     let storage = active_core.core.storage();
@@ -71,13 +81,13 @@ pub(super) async fn publish_key_record(
     if let Some(version) = prepared
         && !host.hsm.has_key(version)
         && (is_manual_unseal || last_key_search.elapsed() > KEY_SEARCH_INTERVAL)
-        && load_recovery_key_as_unseal_key(&cluster.raft, host).await?
+        && load_recovery_key_as_unseal_key(&cluster.raft, host).await? == UnsealKeyState::Ready
     {
         *last_key_search = Instant::now();
         let _guard = key_store.update_lock.lock().await;
         // Newer keys may have been opened while waiting for the lock.
         let newest = key_store.bundle.load_full();
-        host.hsm.reopen(&newest.config).await.map_err(error_text)?;
+        host.hsm.reopen(&newest.config).await?;
     }
 
     let record = MemberKeyRecord {
@@ -89,20 +99,19 @@ pub(super) async fn publish_key_record(
         rekeys: config.rekeys(),
         seals: host.hsm.seals(),
     };
-    if previous.map_err(error_text)? == record {
+    if previous? == record {
         return Ok(());
     }
 
-    let json = serde_json::to_vec(&record).map_err(error_text)?;
+    let json = serde_json::to_vec(&record)?;
     let mut batch = Batch::default();
     batch.put(path, json, Layer::Barrier);
     // With a read-set guard, any node can commit this, not only the leader.
     let guarded_storage = storage.guarded(Arc::new(ReadSetGuard::new(Vec::new())));
     let deadline = Instant::now() + COMMIT_TIMEOUT;
-    let committed = guarded_storage
+    guarded_storage
         .commit(batch, &RequestId::random(), deadline)
-        .await;
-    committed.map_err(error_text)?;
+        .await?;
     Ok(())
 }
 
@@ -131,16 +140,18 @@ pub(super) async fn members_not_matching(
     Ok(not_matching)
 }
 
-/// If the configured seal needs unseal keys, loads the recovery key as the unseal key: operators already hold its shares, and an unsealed node can read it, unless it comes from a rekey of unseal keys. Returns `false` if operators must provide the key to this node.
+/// If the configured seal needs unseal keys, loads the recovery key as the unseal key: operators already hold its shares, and an unsealed node can read it, unless it comes from a rekey of unseal keys.
 pub(super) async fn load_recovery_key_as_unseal_key(
     raft: &Raft,
     host: &HostHandle,
-) -> Result<bool, String> {
+) -> Result<UnsealKeyState, RotationStepError> {
     if host.config.seal.needs_unseal_keys() {
         let rows = CoreRows::read(raft)?;
         let key = rows.require(RECOVERY_KEY)?;
-        let key = host.hsm.unwrap_core(RECOVERY_KEY, key).await;
-        return Ok(host.hsm.restore_unseal_key(&key.map_err(error_text)?));
+        let key = host.hsm.unwrap_core(RECOVERY_KEY, key).await?;
+        if !host.hsm.restore_unseal_key(&key) {
+            return Ok(UnsealKeyState::NeedsOperators);
+        }
     }
-    Ok(true)
+    Ok(UnsealKeyState::Ready)
 }
