@@ -1,4 +1,4 @@
-//! The order of a conversion, and the accounting at its end.
+//! Runs the converters in order, then accounts for every record of the snapshot.
 
 use crate::{
     ConversionReport, FindingEffect, ImportError, ImportRecordCounts, ImportSink, SourceSnapshot,
@@ -9,16 +9,16 @@ use crate::{
     system, tokens,
 };
 
-/// What the operator chooses.
+/// The operator's options for a conversion.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ConversionOptions {
-    /// Enables seal wrap on all imported mounts that can have it.
+    /// Enables seal wrap on all imported mounts that support it.
     pub seal_wrap: bool,
-    /// Milliseconds since the Unix epoch.
+    /// The current time, in milliseconds since the Unix epoch.
     pub now_ms: u64,
 }
 
-/// Converts all of `source`. It blocks, and must not run inside an async runtime.
+/// Converts all records of `source` and sends the resulting items to `sink`. It blocks, and must not run inside an async runtime.
 pub fn convert(
     source: &SourceSnapshot,
     options: ConversionOptions,
@@ -26,12 +26,14 @@ pub fn convert(
 ) -> Result<ConversionReport, ImportError> {
     let context = ConversionContext::new(source, sink, options.now_ms)?;
     let namespaces = system::convert_mounts(&context, options.seal_wrap)?;
+
     for namespace in &namespaces {
         for mount in &namespace.mounts {
             let job = MountJob::new(&context, namespace, mount);
             match mount.target.kind.as_str() {
                 "system" => system::convert_settings(&job, &namespaces)?,
                 "identity" => identity::convert(&job, &namespaces)?,
+                // Converted below, for all namespaces together.
                 "token" | "cubbyhole" => {}
                 _ if namespace.local_path(mount).starts_with("auth/") => methods::convert(&job)?,
                 _ => engines::convert(&job)?,
@@ -39,6 +41,7 @@ pub fn convert(
         }
     }
     tokens::convert(&context, &namespaces)?;
+
     let mut report = count_records(&context, &namespaces);
     report.findings = context.into_findings();
     report.findings.extend_from_slice(&source.findings);
@@ -46,11 +49,12 @@ pub fn convert(
     Ok(report)
 }
 
-/// Counts all records, and reports those that no converter knows.
+/// Counts the records by mount and status, and reports those that no converter has handled.
 fn count_records(
     context: &ConversionContext<'_>,
     namespaces: &[SourceNamespace],
 ) -> ConversionReport {
+    // The path of the mount that each storage folder counts under.
     let mut owners = std::collections::HashMap::new();
     for namespace in namespaces {
         let system = namespace.built_in_mount("system");
@@ -66,14 +70,17 @@ fn count_records(
             )
         }));
     }
+
     let mut report = ConversionReport::default();
     report.total.reported = context.source.unreadable_count;
     report.mounts.insert("sys/".to_owned(), report.total);
     for record in context.source.records("") {
+        // The longest matching folder owns the record.
         let prefix_ends = record.path.rmatch_indices('/').map(|(index, _)| index + 1);
         let mut splits = prefix_ends.filter_map(|end| record.path.split_at_checked(end));
         let owner = splits.find_map(|(folder, rest)| Some((*owners.get(folder)?, rest)));
         let (mount, path) = owner.unwrap_or(("sys/", &record.path));
+
         if record.status() == ConversionStatus::Pending {
             context.source.mark(record, ConversionStatus::Reported);
             context.add_finding(
@@ -83,6 +90,7 @@ fn count_records(
                 "the record is not known",
             );
         }
+
         let mount_counts = report.mounts.entry(mount.to_owned()).or_default();
         for counts in [mount_counts, &mut report.total] {
             increment_count(counts, record.status());

@@ -1,24 +1,24 @@
-//! Why an import stops, and why one record is left out.
+//! The errors that stop an import, and those that leave out one record.
 
 use strongroom_kit::Failure;
 
-/// Stops the import.
+/// An error that stops the import.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ImportError {
-    /// The file is no snapshot, or is truncated or damaged.
+    /// The file is not a snapshot, or is truncated or corrupt.
     #[error("{0}")]
     Damaged(String),
-    /// The shares or the seal do not open it.
+    /// The unseal keys or the seal's key do not decrypt the snapshot.
     #[error("{0}")]
     WrongKey(String),
-    /// It has a version, a seal or a feature that cannot be imported.
+    /// The snapshot has a version, a seal or a feature that cannot be imported.
     #[error("{0}")]
     Unsupported(String),
     /// A local file cannot be read or written.
     #[error("{0}")]
     Io(String),
-    /// The [`ImportSink`](crate::ImportSink) takes no more.
+    /// The [`ImportSink`](crate::ImportSink) accepts no more items.
     #[error("the import was stopped")]
     Stopped,
 }
@@ -26,8 +26,9 @@ pub enum ImportError {
 /// Why a record was not converted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ConversionError {
-    /// The import goes on without it. The text is for the report, and contains no secret value.
+    /// The import continues without the record. The text is for the report, and contains no secret value.
     Skipped(String),
+    /// The import stops.
     Fatal(ImportError),
 }
 
@@ -60,7 +61,7 @@ impl From<prost::DecodeError> for ConversionError {
     }
 }
 
-/// serde's own text may quote a value.
+/// Drops serde's own message, because it may quote a secret value.
 impl From<serde_json::Error> for ConversionError {
     fn from(error: serde_json::Error) -> Self {
         Self::Skipped(format!(

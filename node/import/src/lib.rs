@@ -1,6 +1,6 @@
 //! Converts a Raft snapshot of Vault or OpenBao into Strongroom's records. Only `strongroom operator import` uses it.
 //!
-//! In: a snapshot, and what opens its seal. Out: [`ImportItem`]s for the server, and a [`ConversionReport`].
+//! In: a snapshot, and the key of its seal. Out: [`ImportItem`]s for the server, and a [`ConversionReport`].
 //!
 //! Invariants
 //! - Every record of the snapshot is converted, known to be unneeded, or reported.

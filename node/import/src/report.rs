@@ -1,4 +1,4 @@
-//! What became of the snapshot's records.
+//! The report of a conversion: record counts, and differences from the source.
 
 use std::collections::BTreeMap;
 
@@ -7,22 +7,22 @@ use serde::Serialize;
 /// The outcome of a conversion.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ConversionReport {
-    /// All records of the snapshot.
+    /// The counts for all records of the snapshot.
     pub total: ImportRecordCounts,
-    /// The records by the full path of their mount. The server's own records count under `sys/`.
+    /// The counts by the full path of the mount. The server's own records count under `sys/`.
     pub mounts: BTreeMap<String, ImportRecordCounts>,
-    /// What the operator has to know or do.
+    /// The differences from the source that the operator must know about or act on.
     pub findings: Vec<ImportFinding>,
 }
 
-/// Numbers of records. Each record is in exactly one of them.
+/// Counts of records. Each record is in exactly one count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ImportRecordCounts {
-    /// Their content is in the import.
+    /// Records whose content is imported.
     pub converted: u64,
     /// Indexes, caches, expired entries, and the source's own cluster state.
     pub unneeded: u64,
-    /// Left out, and named in a finding.
+    /// Records that are left out, and named in a finding.
     pub reported: u64,
 }
 
@@ -30,22 +30,22 @@ pub struct ImportRecordCounts {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FindingEffect {
-    /// Something is refused, because a restriction on it cannot be carried over.
+    /// The object's use is refused, because a restriction on it cannot be carried over.
     Disabled,
-    /// Something is missing.
+    /// The object is missing.
     NotImported,
-    /// Something was imported, and works differently or needs a step by the operator.
+    /// The object is imported, but behaves differently or needs an action by the operator.
     Changed,
 }
 
 /// One difference from the source.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct ImportFinding {
-    /// How it differs.
+    /// The kind of difference.
     pub effect: FindingEffect,
     /// The full path of the mount.
     pub mount: String,
-    /// Why, and what to do about it.
+    /// The cause, and what to do about it.
     pub reason: String,
     /// The record's path in the mount's storage, or the name of the object.
     pub subject: String,

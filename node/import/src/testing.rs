@@ -1,4 +1,4 @@
-//! Conversions of records that a test supplies.
+//! Test support: converts records that a test supplies.
 
 use strongroom_api::{import, mounts::Mount, namespaces::Namespace};
 use strongroom_kit::{ReadWriteSet, StorageWrite, ZeroizingVec, testing::TestMount};
@@ -9,7 +9,7 @@ use crate::{
     source::{ConversionStatus, SourceRecord, SourceValueReader, SpoolLocation},
 };
 
-/// The time of every conversion, and of every [`TestMount`].
+/// The current time in every test conversion, and in every [`TestMount`].
 pub(crate) const NOW_MS: u64 = 1_700_000_000_000;
 
 impl SourceValueReader for Vec<Vec<u8>> {
@@ -27,12 +27,13 @@ impl ImportSink for Vec<ImportItem> {
     }
 }
 
-/// A snapshot with these paths and plaintexts.
+/// Builds a snapshot from paths and plaintexts.
 pub(crate) fn source_snapshot<P: Into<String>, V: Into<Vec<u8>>>(
     product: SourceProduct,
     records: impl IntoIterator<Item = (P, V)>,
 ) -> SourceSnapshot {
-    let (mut index, mut values) = (Vec::new(), Vec::<Vec<u8>>::new());
+    let mut index = Vec::new();
+    let mut values = Vec::<Vec<u8>>::new();
     for (offset, (path, value)) in (0..).zip(records) {
         let path: String = path.into();
         index.push(SourceRecord::new(path, SpoolLocation { offset, len: 0 }));
@@ -46,12 +47,11 @@ pub(crate) struct ConvertedTestMount {
     /// The mount with its imported data.
     pub(crate) mount: TestMount<'static>,
     pub(crate) findings: Vec<ImportFinding>,
-    /// The records that the converter has not dealt with.
+    /// The paths of the records that the converter has not handled.
     pub(crate) pending_paths: Vec<String>,
 }
 
-/// Converts `target`, whose records are all of `source` and whose `backend_aware_uuid` is `uuid`. `others` are further mounts of its
-/// namespace.
+/// Converts the mount `target`, which owns all records of `source` and whose `backend_aware_uuid` is `"uuid"`. `others` are further mounts of its namespace.
 pub(crate) fn convert_mount(
     source: &SourceSnapshot,
     target: Mount,
@@ -79,10 +79,12 @@ pub(crate) fn convert_mount(
         let path_and_type = (target.path.clone(), target.kind.clone());
         mount.mounts.insert(target.accessor.clone(), path_and_type);
     }
+
     let mut items = Vec::<ImportItem>::new();
     let context = ConversionContext::new(source, &mut items, NOW_MS).unwrap();
     convert(&MountJob::new(&context, &namespace, &namespace.mounts[0])).unwrap();
     let findings = context.into_findings();
+
     for item in items {
         let ImportItem::Row(row) = item else { continue };
         let writes = vec![StorageWrite {
@@ -95,6 +97,7 @@ pub(crate) fn convert_mount(
             writes,
         }));
     }
+
     let pending = source
         .records("")
         .iter()

@@ -1,4 +1,4 @@
-//! Attributes and tokens of syntax nodes.
+//! Helpers that read the attributes and tokens of syntax nodes.
 
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use quote::ToTokens;
@@ -51,7 +51,7 @@ pub(crate) fn derives(attributes: &[Attribute], name: &str) -> bool {
     AttributeOptions::parse(attributes, "derive").has(name)
 }
 
-/// Fuzz targets count as tests.
+/// Whether an item is compiled only for tests. Fuzz targets count as tests.
 pub(crate) fn is_test_only(attributes: &[Attribute]) -> bool {
     let conditions = AttributeOptions::parse(attributes, "cfg");
     let fuzz: Attribute = syn::parse_quote!(#[cfg(any(test, feature = "fuzz"))]);
@@ -63,7 +63,7 @@ pub(crate) fn is_punct(token: &TokenTree, expected: char) -> bool {
     matches!(token, TokenTree::Punct(punct) if punct.as_char() == expected)
 }
 
-/// The tokens of a node, without attributes, doc comments and commas, whose presence depends on formatting.
+/// Returns the tokens of a node without attributes, doc comments and commas. Commas are dropped because their presence depends on formatting.
 pub(crate) fn flat_tokens(node: &impl ToTokens) -> Vec<String> {
     let mut flat = Vec::new();
     let mut stream = node.to_token_stream().into_iter();
@@ -82,9 +82,10 @@ pub(crate) fn flat_tokens(node: &impl ToTokens) -> Vec<String> {
     flat
 }
 
-/// A node as one line of text. The spacing is defined here, so that it does not change with a library's version.
+/// Formats a node as one line of text. The spacing is defined here, so that it does not change with a library's version.
 pub(crate) fn source_text(node: &impl ToTokens) -> String {
-    let (mut line, mut follows_word) = (String::new(), false);
+    let mut line = String::new();
+    let mut follows_word = false;
     for token in node.to_token_stream() {
         let is_word = matches!(token, TokenTree::Ident(_) | TokenTree::Literal(_));
         if (is_word && follows_word) || line.ends_with(',') {

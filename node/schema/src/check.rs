@@ -17,19 +17,20 @@ Nodes of the previous release share the cluster with this build during an upgrad
 - Neither stored nor sent between nodes, or a listed function was renamed: edit node/schema/src/scope.rs.
 See node/schema/README.md.";
 
-/// Declares that an item of a `code` section no longer exists.
+/// The value that declares that an item of a `code` section no longer exists.
 const REMOVED: &str = "removed";
 
 type SchemaSections = BTreeMap<String, SectionItems>;
 
-/// Returns every difference that is not declared, and every declaration that breaks a rule. `levels` are the files, from level 1 up.
+/// Returns every difference that is not declared, and every declaration that breaks a rule. `levels` holds the text of each level's file, from level 1 up.
 #[must_use]
 pub fn check(
     actual: &StoredFormatSchema,
     levels: &[String],
     features: &BTreeMap<String, u32>,
 ) -> Vec<String> {
-    let (mut expected, mut problems) = (SchemaSections::new(), Vec::new());
+    let mut expected = SchemaSections::new();
+    let mut problems = Vec::new();
     for (level, text) in (1..).zip(levels) {
         let declared = parse_declarations(text).unwrap_or_else(|error| {
             problems.push(format!("level-{level}.txt: {error}"));
@@ -51,11 +52,13 @@ pub fn check(
             }
         }
     }
+
     expected.retain(|_, items| !items.is_empty());
     problems.extend(differences(&expected, actual));
     problems
 }
 
+/// Returns why `gate` is not valid in the file of `level`, if it is not.
 fn gate_violation(
     gate: CompatibilityGate<'_>,
     level: u32,
@@ -73,15 +76,14 @@ fn gate_violation(
     }
 }
 
+/// Returns the compatibility rule that `declaration` breaks, if any. `declared` holds all declarations of its level, and `earlier` the schema of the levels before.
 fn rule_violation(
     declaration: &LevelDeclaration<'_>,
     declared: &[LevelDeclaration<'_>],
     earlier: &SchemaSections,
 ) -> Option<String> {
-    let (kind, items) = (
-        section_kind(declaration.section),
-        earlier.get(declaration.section)?,
-    );
+    let kind = section_kind(declaration.section);
+    let items = earlier.get(declaration.section)?;
     if let Some(old) = items.get(declaration.item) {
         let without_name = |value: &str| value.rsplit_once(" (").map(|(ty, _)| ty.to_owned());
         // The Rust name of a prost field is not encoded. It must not move to another tag, which would change what both tags mean.
@@ -90,9 +92,13 @@ fn rule_violation(
             && !items.iter().any(|(item, value)| {
                 parent_item(item) == parent_item(declaration.item) && value == declaration.value
             });
-        return (kind != "code" && !is_renamed)
-            .then(|| "an item of an earlier level cannot be changed or removed".to_owned());
+        if kind == "code" || is_renamed {
+            return None;
+        }
+        return Some("an item of an earlier level cannot be changed or removed".to_owned());
     }
+
+    // The remaining rules apply only to a field that is added to an existing type.
     let is_in_new_item = declared.iter().any(|outer| {
         let inner = declaration.item.strip_prefix(outer.item);
         outer.section == declaration.section
@@ -103,6 +109,7 @@ fn rule_violation(
     if !is_field || is_in_new_item {
         return None;
     }
+
     let has = |flag| {
         declaration
             .value
@@ -111,7 +118,9 @@ fn rule_violation(
     };
     match kind {
         "json" if !has("default") || !(has("omitted") || has("read-only")) => Some(
-            "an added field must be absent at its default: use `#[serde(default, skip_serializing_if = …)]`".to_owned(),
+            "an added field must be absent at its default: use `#[serde(default, \
+             skip_serializing_if = …)]`"
+                .to_owned(),
         ),
         "proto" if has("required") => {
             Some("an added field must be absent at its default: it cannot be `required`".to_owned())
@@ -125,6 +134,7 @@ fn parent_item(item: &str) -> &str {
         .map_or("", |(parent, _)| parent)
 }
 
+/// Pairs each expected section with an actual one, and describes how they differ.
 fn differences(expected: &SchemaSections, actual: &StoredFormatSchema) -> Vec<String> {
     let mut unpaired: BTreeMap<_, _> = actual.sections.iter().collect();
     let mut pairs = BTreeMap::new();
@@ -134,13 +144,16 @@ fn differences(expected: &SchemaSections, actual: &StoredFormatSchema) -> Vec<St
             let matched = candidates.find(|(other, others)| {
                 section_kind(name) == section_kind(other) && is_match(name, items, other, others)
             });
-            if let Some((&other, &others)) = matched.filter(|_| !pairs.contains_key(name)) {
+            if let Some((&other, &others)) = matched
+                && !pairs.contains_key(name)
+            {
                 pairs.insert(name, others);
                 unpaired.remove(other);
             }
         }
     };
-    // A section that was renamed or moved is recognized by its content. Its name is only for people.
+
+    // A section that was renamed or moved is recognized by its content; its name is only for readers. The passes go from the strictest match to the loosest, which needs more than two thirds of the items to be equal.
     pair(&|name, items, other, others| name == other && items == others);
     pair(&|name, items, other, others| {
         name_without_number(name) == name_without_number(other) && items == others
@@ -154,7 +167,8 @@ fn differences(expected: &SchemaSections, actual: &StoredFormatSchema) -> Vec<St
         3 * same.count() > 2 * items.len().max(2)
     });
 
-    let (empty, mut problems) = (SectionItems::new(), Vec::new());
+    let empty = SectionItems::new();
+    let mut problems = Vec::new();
     for (name, items) in expected {
         let matched = pairs.get(name).copied().or(actual.nested.get(name));
         problems.extend(section_differences(name, items, matched.unwrap_or(&empty)));
@@ -165,13 +179,15 @@ fn differences(expected: &SchemaSections, actual: &StoredFormatSchema) -> Vec<St
     problems
 }
 
-/// The name of a section without the number that tells equal names apart.
+/// Returns the name of a section without the number that distinguishes equal names.
 fn name_without_number(name: &str) -> &str {
     name.split_once(" #").map_or(name, |(stem, _)| stem)
 }
 
 fn section_differences(name: &str, expected: &SectionItems, actual: &SectionItems) -> Vec<String> {
-    let (mut removed, mut changed, mut added) = (Vec::new(), Vec::new(), Vec::new());
+    let mut removed = Vec::new();
+    let mut changed = Vec::new();
+    let mut added = Vec::new();
     for (item, old) in expected {
         match actual.get(item) {
             None => removed.push(format_item(item, old)),

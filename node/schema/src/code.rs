@@ -1,4 +1,4 @@
-//! The formats that no derive describes: `const` sections for constants, `words` for lists of names, `code` for hand-written encodings.
+//! Extracts the formats that no derive describes: `const` sections for constants, `words` for lists of names, and `code` for hand-written encodings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use crate::{
     workspace::{DefinitionBody, ItemDefinition, ParsedWorkspace},
 };
 
-/// Constants that are followed to find a value.
+/// The maximum number of constants that are followed to find a value.
 const MAX_ALIAS_DEPTH: usize = 8;
 
 pub(crate) fn extract(workspace: &ParsedWorkspace, schema: &mut StoredFormatSchema) {
@@ -24,6 +24,7 @@ pub(crate) fn extract(workspace: &ParsedWorkspace, schema: &mut StoredFormatSche
     let mut words = BTreeMap::<&str, SectionItems>::new();
     let mut rocksdb = SectionItems::new();
     rocksdb.extend((workspace.rocksdb_version.clone()).map(|item| ("version".to_owned(), item)));
+
     for definition in &workspace.definitions {
         if definition.is_ignored(&[]) {
             continue;
@@ -34,6 +35,7 @@ pub(crate) fn extract(workspace: &ParsedWorkspace, schema: &mut StoredFormatSche
             DefinitionBody::Fn(_, block) => literals.visit_block(block),
             _ => continue,
         }
+
         let mut add_words = |list, new: &[String]| {
             let new = new.iter().map(|word| (word.clone(), String::new()));
             words.entry(list).or_default().extend(new);
@@ -47,6 +49,7 @@ pub(crate) fn extract(workspace: &ParsedWorkspace, schema: &mut StoredFormatSche
             }
         }
         rocksdb.append(&mut literals.rocksdb_options);
+
         let module = definition.location.module.get(1..).and_then(<[_]>::last);
         let module = module.map_or("crate", String::as_str);
         let member = definition.location.crate_label();
@@ -68,6 +71,7 @@ pub(crate) fn extract(workspace: &ParsedWorkspace, schema: &mut StoredFormatSche
             }
         }
     }
+
     for (list, items) in words {
         schema.add(&format!("words {list}"), items);
     }
@@ -76,7 +80,7 @@ pub(crate) fn extract(workspace: &ParsedWorkspace, schema: &mut StoredFormatSche
     }
 }
 
-/// The expression of a constant; if that only names another constant, the expression of that one.
+/// Returns the expression of a constant, following constants that only name another one.
 pub(crate) fn constant_value(
     workspace: &ParsedWorkspace,
     constant: &ItemDefinition,
@@ -104,7 +108,7 @@ fn is_format_constant(constant: &ItemDefinition, value: &str) -> bool {
     let mut name = constant.name.split('_');
     let has_format_name = name.any(|part| scope::CONSTANT_NAMES.contains(&part));
     let mut prefixes = scope::CONSTANT_PREFIXES.iter();
-    // One string, perhaps as the argument of a constructor.
+    // The value must be a single string literal, possibly as the argument of a constructor.
     let string = match value.split('"').collect::<Vec<_>>()[..] {
         [_, string, "" | ")"] => string,
         _ => "",
@@ -124,7 +128,7 @@ fn is_encoding(function: &ItemDefinition, body: &[String]) -> bool {
         || (matches_rule && !function.is_listed(scope::NOT_ENCODINGS))
 }
 
-/// A hash of a function's body and of the constants that it uses. The names of modules and of the workspace's types are left out.
+/// Hashes a function's body and the values of the constants that it uses. The names of modules and of the workspace's types are left out, so that renaming them changes nothing.
 fn fingerprint(
     workspace: &ParsedWorkspace,
     function: &ItemDefinition,
@@ -132,8 +136,10 @@ fn fingerprint(
     types: &BTreeSet<&str>,
 ) -> String {
     let mut normalized = Vec::new();
-    let (mut rest, mut path) = (body, Vec::new());
+    let mut rest = body;
+    let mut path = Vec::new();
     while let Some((token, after)) = rest.split_first() {
+        // Collect the module segments of a path. Only its last segment is hashed.
         path.push(token.clone());
         if let [first, second, after @ ..] = after
             && (&**first, &**second) == (":", ":")
@@ -143,6 +149,7 @@ fn fingerprint(
             rest = after;
             continue;
         }
+
         let resolved = workspace.resolve(&function.location.module, &path);
         normalized.push(
             match resolved.and_then(|resolved| constant_value(workspace, resolved)) {
@@ -154,15 +161,16 @@ fn fingerprint(
         path.clear();
         rest = after;
     }
+
     let mut hash = hex::encode(Sha256::digest(normalized.join(" ")));
     hash.truncate(16);
     hash
 }
 
-/// What one function or constant contains.
+/// Collects the literals of one function or constant.
 #[derive(Default)]
 struct LiteralCollector {
-    /// String literals that are one word, except in a match arm that only refuses them.
+    /// String literals that are one word, except those in a match arm that only returns an error.
     words: Vec<String>,
     /// The names in `Endpoints::new("name", …)`.
     mount_types: Vec<String>,

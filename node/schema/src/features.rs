@@ -1,4 +1,4 @@
-//! The variants of `enum Feature` and their levels.
+//! Extracts the variants of `enum Feature` and their levels.
 
 use std::collections::BTreeMap;
 
@@ -24,11 +24,13 @@ pub fn feature_levels(workspace: &ParsedWorkspace) -> BTreeMap<String, u32> {
 
     let mut levels = BTreeMap::new();
     for function in &workspace.definitions {
-        let (DefinitionBody::Fn(_, block), "Feature::level") =
-            (&function.body, &*function.qualified_name())
-        else {
+        let DefinitionBody::Fn(_, block) = &function.body else {
             continue;
         };
+        if function.qualified_name() != "Feature::level" {
+            continue;
+        }
+
         let mut arms = MatchArmCollector::default();
         arms.visit_block(block);
         for arm in arms.0 {

@@ -1,4 +1,4 @@
-//! The `json` sections: serde types, with the types in them written out so that no Rust name is part of the format.
+//! Extracts the `json` sections: serde types, with their nested types expanded so that no Rust name is part of the format.
 
 use std::ptr;
 
@@ -44,6 +44,7 @@ pub(crate) fn extract(
         in_progress: Vec::new(),
         nested: Vec::new(),
     };
+
     let mut stored_records = Vec::new();
     for folder in &workspace.definitions {
         let Some((record, mut items)) = stored_record(workspace, folder)? else {
@@ -54,6 +55,7 @@ pub(crate) fn extract(
         schema.add(&format!("json {} {path}", folder.component()), items);
         stored_records.push(record);
     }
+
     let handler_data = handler_data_types(workspace);
     let mut others = Vec::new();
     for definition in &workspace.definitions {
@@ -69,6 +71,7 @@ pub(crate) fn extract(
             others.push((definition, writer.build_section(definition)?));
         }
     }
+
     for (definition, items) in others {
         let name = format!("json {} {}", definition.component(), definition.name);
         if contains(&writer.nested, definition) {
@@ -80,13 +83,14 @@ pub(crate) fn extract(
     Ok(())
 }
 
+/// Whether `definitions` contains `target` itself, compared by address.
 pub(crate) fn contains(definitions: &[&ItemDefinition], target: &ItemDefinition) -> bool {
     definitions
         .iter()
         .any(|candidate| ptr::eq(*candidate, target))
 }
 
-/// If `folder` is the `FOLDER` of an `impl StoredRecord` (formerly `Kept`) or `impl Storable`: the type, and where and how it is stored.
+/// If `folder` is the `FOLDER` constant of an `impl StoredRecord` (`Kept` in earlier releases) or `impl Storable`, returns the type, and items for its folder and seal wrap.
 fn stored_record<'w>(
     workspace: &'w ParsedWorkspace,
     folder: &ItemDefinition,
@@ -96,6 +100,7 @@ fn stored_record<'w>(
     else {
         return Ok(None);
     };
+
     let constant = |name: &str| {
         let definition = workspace.definitions.iter().find(|candidate| {
             (&*candidate.name, &candidate.owner, &candidate.trait_name)
@@ -104,11 +109,13 @@ fn stored_record<'w>(
         });
         definition.and_then(|definition| crate::code::constant_value(workspace, definition))
     };
+
     let path = constant("FOLDER").unwrap_or_default();
-    // `impl<T: StoredRecord> Storable for T`
+    // Skip the blanket `impl<T: StoredRecord> Storable for T`.
     if path.ends_with("::FOLDER") && folder.trait_name == "Storable" {
         return Ok(None);
     }
+
     let record = workspace.resolve(&folder.location.module, owner);
     let record =
         record.ok_or_else(|| format!("{}: cannot find {owner:?}", folder.location.file))?;
@@ -117,7 +124,7 @@ fn stored_record<'w>(
     Ok(Some((record, items.into())))
 }
 
-/// The types in which renewal and revocation handlers get what was stored with a token or a lease.
+/// Returns the types in which renewal and revocation handlers receive the data that was stored with a token or a lease.
 fn handler_data_types(workspace: &ParsedWorkspace) -> Vec<&ItemDefinition> {
     #[derive(Default)]
     struct HandlerPathCollector(Vec<Vec<String>>);
@@ -146,6 +153,7 @@ fn handler_data_types(workspace: &ParsedWorkspace) -> Vec<&ItemDefinition> {
         };
         workspace.resolve(&handler.location.module, &path_segments(&ty.path))
     };
+
     let mut types = Vec::new();
     for caller in &workspace.definitions {
         let mut handlers = HandlerPathCollector::default();
@@ -159,12 +167,13 @@ fn handler_data_types(workspace: &ParsedWorkspace) -> Vec<&ItemDefinition> {
     types
 }
 
-/// Describes types. A description is returned, and the fields and variants in it are added to `items` below `path`.
+/// Describes types. Each `describe_*` method returns a description, and adds the type's fields and variants to `items` below `path`.
 struct JsonSectionWriter<'w> {
     workspace: &'w ParsedWorkspace,
     items: SectionItems,
     /// The types that are being described, outermost first.
     in_progress: Vec<&'w ItemDefinition>,
+    /// The types that were described as part of another type.
     nested: Vec<&'w ItemDefinition>,
 }
 
@@ -187,6 +196,7 @@ impl<'w> JsonSectionWriter<'w> {
             self.nested.push(definition);
         }
         self.in_progress.push(definition);
+
         let options = serde_options(definition, &definition.attributes)?;
         let mut description = match &definition.body {
             DefinitionBody::Struct(fields) => {
@@ -198,6 +208,7 @@ impl<'w> JsonSectionWriter<'w> {
             DefinitionBody::Alias(ty) => self.describe_type(definition, ty, path)?,
             DefinitionBody::Const(_) | DefinitionBody::Fn(..) => definition.name.clone(),
         };
+
         for (option, role) in [("from", "read"), ("try_from", "read"), ("into", "written")] {
             if let Some(other) = options.get(option) {
                 let other = syn::parse_str(other).map_err(|error| error.to_string())?;
@@ -242,11 +253,13 @@ impl<'w> JsonSectionWriter<'w> {
             if options.has("skip") {
                 continue;
             }
-            let Some(ident) = field
-                .ident
-                .as_ref()
-                .filter(|_| !container.has("transparent"))
-            else {
+            // The field of a transparent struct is written without its name.
+            let ident = if container.has("transparent") {
+                None
+            } else {
+                field.ident.as_ref()
+            };
+            let Some(ident) = ident else {
                 let path = match fields.len() {
                     1 => path.to_owned(),
                     _ => format!("{path}<{position}>"),
@@ -256,6 +269,7 @@ impl<'w> JsonSectionWriter<'w> {
                 );
                 continue;
             };
+
             let (name, aliases) = serialized_names(owner, ident, &options, container)?;
             let path = format!("{path}.{name}");
             let mut description = self.describe_type(owner, &field.ty, &path)?;
@@ -272,6 +286,7 @@ impl<'w> JsonSectionWriter<'w> {
             let description = description + &aliases + &describe_conversions(&options);
             self.items.insert(path, description);
         }
+
         Ok(match (fields, unnamed.len()) {
             (Fields::Unit, _) => "unit".to_owned(),
             (Fields::Named(_), 0) => "struct".to_owned(),
@@ -304,7 +319,9 @@ impl<'w> JsonSectionWriter<'w> {
             }
             other => return Ok(source_text(other)),
         };
-        let (segments, arguments) = (path_segments(name), type_arguments(name));
+
+        let segments = path_segments(name);
+        let arguments = type_arguments(name);
         if let Some(definition) = self.workspace.resolve(&owner.location.module, &segments) {
             if !arguments.is_empty() {
                 return Err(unsupported_error(owner, "a generic type of the workspace"));
@@ -349,8 +366,9 @@ impl<'w> JsonSectionWriter<'w> {
 
 fn unsupported_error(owner: &ItemDefinition, feature: &str) -> String {
     format!(
-        "{}: the stored type `{}` uses {feature}, which the schema or the strict decoder of records does not support. \
-         If the type is neither stored nor sent between nodes, add it to NOT_STORED in node/schema/src/scope.rs.",
+        "{}: the stored type `{}` uses {feature}, which the schema or the strict decoder of \
+         records does not support. If the type is neither stored nor sent between nodes, add it \
+         to NOT_STORED in node/schema/src/scope.rs.",
         owner.location.file, owner.name
     )
 }
@@ -387,6 +405,7 @@ fn serialized_names(
         }
         None => default_name,
     };
+
     let name = |option| options.get(option).or(options.get("rename"));
     let written = name("rename.serialize").unwrap_or(&default_name);
     let aliases = options.0.iter().filter(|(option, _)| option == "alias");
@@ -404,7 +423,7 @@ fn serialized_names(
     Ok((written.to_owned(), aliases.collect()))
 }
 
-/// What `serde(rename_all)` makes of a name.
+/// Applies a rule of `serde(rename_all)` to a name. Returns `None` for an unknown rule.
 fn apply_rename_rule(name: &str, rule: &str) -> Option<String> {
     let mut snake = String::new();
     for (position, letter) in name.char_indices() {
@@ -413,6 +432,7 @@ fn apply_rename_rule(name: &str, rule: &str) -> Option<String> {
         }
         snake.push(letter.to_ascii_lowercase());
     }
+
     let pascal = || {
         let words = snake.split('_').filter_map(|word| word.split_at_checked(1));
         let words = words.map(|(first, rest)| first.to_uppercase() + rest);

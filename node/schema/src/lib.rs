@@ -3,8 +3,8 @@
 //! In: the sources of a workspace, and one checked-in file for each feature level. Out: the changes that are not allowed.
 //!
 //! Invariants
-//! - Nothing of the product is compiled, so the sources of any commit can be read.
-//! - The text that is extracted for unchanged sources never changes: released levels are compared with it.
+//! - No product code is compiled, so the sources of any commit can be read.
+//! - The text that is extracted from unchanged sources never changes, because released levels are compared with it.
 #![allow(
     clippy::wildcard_enum_match_arm,
     reason = "only a few of the many variants of a syntax node matter here"

@@ -1,4 +1,4 @@
-//! `print_schema [WORKSPACE]` prints the schema that the sources of a workspace have now.
+//! `print_schema [WORKSPACE]` prints the schema of a workspace's current sources.
 
 use std::{env, path::Path, process::ExitCode};
 

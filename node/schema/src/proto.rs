@@ -1,4 +1,4 @@
-//! The `proto` sections: prost messages by tag, with the messages in them written out.
+//! Extracts the `proto` sections: prost messages by tag, with their nested messages expanded.
 
 use syn::Type;
 
@@ -19,6 +19,7 @@ pub(crate) fn extract(
         in_progress: Vec::new(),
         nested: Vec::new(),
     };
+
     let mut messages = Vec::new();
     for definition in &workspace.definitions {
         let is_prost = |name| derives(&definition.attributes, name);
@@ -33,6 +34,7 @@ pub(crate) fn extract(
             messages.push((definition, std::mem::take(&mut writer.items)));
         }
     }
+
     for (definition, items) in messages {
         let name = format!("proto {} {}", definition.component(), definition.name);
         if contains(&writer.nested, definition) {
@@ -49,6 +51,7 @@ struct ProtoSectionWriter<'w> {
     items: SectionItems,
     /// The messages that are being described, outermost first.
     in_progress: Vec<&'w ItemDefinition>,
+    /// The messages that were described as part of another message.
     nested: Vec<&'w ItemDefinition>,
 }
 
@@ -61,13 +64,14 @@ impl<'w> ProtoSectionWriter<'w> {
         if !self.in_progress.is_empty() {
             self.nested.push(definition);
         }
+
         self.in_progress.push(definition);
         match &definition.body {
             DefinitionBody::Struct(fields) => {
                 for field in fields {
                     let name = field.ident.as_ref().map(source_text).unwrap_or_default();
                     let options = AttributeOptions::parse(&field.attrs, "prost");
-                    self.add_field(definition, (&name, &field.ty), &options, path)?;
+                    self.add_field(definition, &name, &field.ty, &options, path)?;
                 }
             }
             DefinitionBody::Enum(variants) => {
@@ -83,7 +87,7 @@ impl<'w> ProtoSectionWriter<'w> {
                     let group = format!("in oneof {}", first_tag.get_or_insert(tag));
                     options.0.push((group, String::new()));
                     for field in &variant.fields {
-                        self.add_field(definition, (&name, &field.ty), &options, path)?;
+                        self.add_field(definition, &name, &field.ty, &options, path)?;
                     }
                 }
             }
@@ -97,7 +101,8 @@ impl<'w> ProtoSectionWriter<'w> {
     fn add_field(
         &mut self,
         owner: &'w ItemDefinition,
-        (name, ty): (&str, &Type),
+        name: &str,
+        ty: &Type,
         options: &AttributeOptions,
         path: &str,
     ) -> Result<(), String> {
@@ -108,12 +113,13 @@ impl<'w> ProtoSectionWriter<'w> {
         let tag =
             tag.ok_or_else(|| format!("{}: `{name}` has no explicit tag", owner.location.file))?;
         let path = format!("{path}.{tag}");
+
         let mut words = Vec::new();
         for (option, value) in &options.0 {
             match option.as_str() {
                 "tag" | "boxed" => {}
                 "btree_map" | "hash_map" | "map" => words.push(format!("map<{value}>")),
-                // The value is only the Rust type.
+                // The option's value only selects the Rust type, so it is left out.
                 "bytes" => words.push(option.clone()),
                 "enumeration" => {
                     let ty = syn::parse_str(value).map_err(|error| error.to_string())?;
@@ -123,8 +129,9 @@ impl<'w> ProtoSectionWriter<'w> {
                 _ => words.push(format!("{option} {value}").trim_end().to_owned()),
             }
         }
+
         self.add_nested_types(owner, ty, &path)?;
-        // The name shows when two fields of one type exchange their tags.
+        // The name is included to detect two fields of the same type that exchange their tags.
         let description = format!("{} ({name})", words.join(", "));
         self.items.insert(path, description);
         Ok(())

@@ -1,4 +1,4 @@
-//! A schema, and its text: `[kind name]` opens a section, and each `item = value` line after it belongs to that section.
+//! The schema and its text format: `[kind name]` opens a section, and each `item = value` line after it belongs to that section.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -8,14 +8,15 @@ pub(crate) type SectionItems = BTreeMap<String, String>;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct StoredFormatSchema {
     pub(crate) sections: BTreeMap<String, SectionItems>,
-    /// Types that are part of another section. One may also be stored by itself, if an earlier level lists it.
+    /// Types that are part of another section. Such a type is also compared on its own if an earlier level lists it.
     pub(crate) nested: BTreeMap<String, SectionItems>,
 }
 
 impl StoredFormatSchema {
     /// Adds a section under the first of `name`, `name #2`, `name #3`… that is free.
     pub(crate) fn add(&mut self, name: &str, items: SectionItems) {
-        let (mut unique_name, mut number) = (name.to_owned(), 1);
+        let mut unique_name = name.to_owned();
+        let mut number = 1;
         while self.sections.contains_key(&unique_name) {
             number += 1;
             unique_name = format!("{name} #{number}");
@@ -43,7 +44,7 @@ pub(crate) fn format_item(item: &str, value: &str) -> String {
     }
 }
 
-/// `json`, `proto`, `const`, `words` or `code`.
+/// Returns the first word of a section's name: `json`, `proto`, `const`, `words` or `code`.
 pub(crate) fn section_kind(section: &str) -> &str {
     section.split(' ').next().unwrap_or_default()
 }
@@ -51,9 +52,11 @@ pub(crate) fn section_kind(section: &str) -> &str {
 /// Why a change is safe while older nodes may run.
 #[derive(Clone, Copy)]
 pub(crate) enum CompatibilityGate<'t> {
-    /// Only level 1 needs none.
+    /// No gate, which is allowed only in level 1.
     None,
+    /// The change is written only while this variant of `Feature` is active.
     Feature(&'t str),
+    /// Older nodes are not affected, for this reason.
     Compatible(&'t str),
 }
 
@@ -67,15 +70,19 @@ pub(crate) struct LevelDeclaration<'t> {
 
 /// Parses the file of a level. A `feature:` or `compatible:` line applies to all sections up to the next one.
 pub(crate) fn parse_declarations(text: &str) -> Result<Vec<LevelDeclaration<'_>>, String> {
-    let (mut gate, mut section, mut parsed) = (CompatibilityGate::None, None, Vec::new());
+    let mut gate = CompatibilityGate::None;
+    let mut section = None;
+    let mut parsed = Vec::new();
     for line in text.lines().map(str::trim) {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
         if let Some(feature) = line.strip_prefix("feature:") {
-            (gate, section) = (CompatibilityGate::Feature(feature.trim()), None);
+            gate = CompatibilityGate::Feature(feature.trim());
+            section = None;
         } else if let Some(reason) = line.strip_prefix("compatible:") {
-            (gate, section) = (CompatibilityGate::Compatible(reason.trim()), None);
+            gate = CompatibilityGate::Compatible(reason.trim());
+            section = None;
         } else if let Some(name) = line.strip_prefix('[') {
             section = name.strip_suffix(']');
         } else {

@@ -1,4 +1,4 @@
-//! The files of a workspace, as text.
+//! Reads the files of a workspace as text.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -25,7 +25,8 @@ impl WorkspaceSources {
     }
 
     fn add(&mut self, root: &Path, path: &str) -> Result<(), String> {
-        let (full_path, read_error) = (root.join(path), |error| format!("{path}: {error}"));
+        let full_path = root.join(path);
+        let read_error = |error| format!("{path}: {error}");
         if !full_path.is_dir() {
             let text = fs::read_to_string(full_path).map_err(read_error)?;
             self.0.insert(path.to_owned(), text);

@@ -1,4 +1,4 @@
-//! An index of the items of a workspace, without its tests, and the resolution of paths to them.
+//! Indexes the items of a workspace, except those of tests, and resolves paths to them.
 
 use std::collections::BTreeMap;
 
@@ -17,14 +17,14 @@ use crate::{
 /// A crate's name, then the names of modules.
 pub(crate) type ModulePath = Vec<String>;
 
-/// Imports that are followed for one path: glob imports may form cycles.
+/// The maximum number of imports that are followed for one path, because glob imports may form cycles.
 const MAX_IMPORT_DEPTH: usize = 8;
 
 pub(crate) enum DefinitionBody {
     Struct(Fields),
     Enum(Vec<syn::Variant>),
     Alias(syn::Type),
-    /// Or a static.
+    /// A constant or a static.
     Const(Expr),
     Fn(syn::Signature, syn::Block),
 }
@@ -50,6 +50,7 @@ pub(crate) struct DefinitionLocation {
 }
 
 impl DefinitionLocation {
+    /// The entry of [`scope::OWNERS`] for the file, or else the crate's directory.
     fn owner(&self) -> &str {
         let listed = scope::OWNERS
             .iter()
@@ -64,7 +65,7 @@ impl DefinitionLocation {
 }
 
 impl ItemDefinition {
-    /// Whether an entry of `list`, one of those in [`scope`], matches it.
+    /// Whether an entry of `list`, one of the lists in [`scope`], matches the item.
     pub(crate) fn is_listed(&self, list: &[&str]) -> bool {
         list.iter().any(|entry| match entry.split_once(' ') {
             Some((member, name)) => {
@@ -74,7 +75,7 @@ impl ItemDefinition {
         })
     }
 
-    /// Whether it is in `list`, or in a path that is excluded altogether.
+    /// Whether the item is in `list`, or in a path that is excluded altogether.
     pub(crate) fn is_ignored(&self, list: &[&str]) -> bool {
         self.is_listed(scope::EXCLUDED) || self.is_listed(list)
     }
@@ -109,13 +110,27 @@ impl ItemDefinition {
 pub struct ParsedWorkspace {
     pub(crate) definitions: Vec<ItemDefinition>,
     pub(crate) rocksdb_version: Option<String>,
+    /// Indexes into `definitions`, by full path.
     by_path: BTreeMap<Vec<String>, usize>,
-    /// For each module, the names that it imports and their paths. The name of a glob import is `*`.
-    imports: BTreeMap<ModulePath, Vec<(String, Vec<String>)>>,
-    /// Fields that a macro of this name appends to the struct that it is given.
+    /// The imports of each module. Every module has an entry.
+    imports: BTreeMap<ModulePath, Vec<Import>>,
+    /// The fields that a macro appends to the struct that it is given, by the macro's name.
     macro_fields: BTreeMap<String, syn::FieldsNamed>,
-    /// Structs that are declared through a macro, and its name.
-    macro_structs: Vec<(usize, String)>,
+    macro_structs: Vec<MacroStruct>,
+}
+
+/// One name that a `use` declaration imports.
+struct Import {
+    /// `*` for a glob import.
+    name: String,
+    path: Vec<String>,
+}
+
+/// A struct that is declared through a macro.
+struct MacroStruct {
+    /// The struct's index in `definitions`.
+    index: usize,
+    macro_name: String,
 }
 
 impl ParsedWorkspace {
@@ -128,6 +143,7 @@ impl ParsedWorkspace {
             rocksdb_version: sources.locked_version("librocksdb-sys").map(str::to_owned),
             ..Self::default()
         };
+
         for member in sources.members() {
             if scope::NOT_PRODUCT.contains(&member.as_str()) {
                 continue;
@@ -145,9 +161,12 @@ impl ParsedWorkspace {
                 }
             }
         }
-        for (index, name) in &workspace.macro_structs {
-            let added = workspace.macro_fields.get(name);
-            let added = added.ok_or_else(|| format!("cannot tell what `{name}!` declares"))?;
+
+        // Complete the structs that macros declare, now that all macro definitions are known.
+        for MacroStruct { index, macro_name } in &workspace.macro_structs {
+            let added = workspace.macro_fields.get(macro_name);
+            let added =
+                added.ok_or_else(|| format!("cannot tell what `{macro_name}!` declares"))?;
             let body = workspace
                 .definitions
                 .get_mut(*index)
@@ -159,7 +178,7 @@ impl ParsedWorkspace {
         Ok(workspace)
     }
 
-    /// `directory` holds the files of the module's children.
+    /// Parses the file of a module and adds its items. `directory` holds the files of the module's children.
     fn add_file(
         &mut self,
         sources: &WorkspaceSources,
@@ -207,7 +226,8 @@ impl ParsedWorkspace {
                 item => self.add_item(item, location),
             }
         }
-        // What is declared inside a function counts as an item of its module, unless that has one of the same name.
+
+        // An item that is declared inside a function counts as an item of its module, unless the module has one of the same name.
         let mut local = LocalItemCollector::default();
         for definition in self.definitions.iter().skip(first) {
             if let DefinitionBody::Fn(_, block) = &definition.body
@@ -243,6 +263,7 @@ impl ParsedWorkspace {
             }
             _ => return,
         };
+
         if is_test_only(&attributes) {
             return;
         }
@@ -295,10 +316,14 @@ impl ParsedWorkspace {
     ) -> Result<(), String> {
         let name = path_segments(&call.mac.path).pop().unwrap_or_default();
         if let Ok(item) = call.mac.parse_body::<syn::ItemStruct>() {
-            self.macro_structs.push((self.definitions.len(), name));
+            self.macro_structs.push(MacroStruct {
+                index: self.definitions.len(),
+                macro_name: name,
+            });
             self.add_item(Item::Struct(item), location);
             return Ok(());
         }
+
         let words = flat_tokens(&call.mac.tokens);
         let may_hide_stored_type = |word: &String| {
             ["Kept", "StoredRecord", "Storable", "Serialize", "prost"].contains(&&**word)
@@ -307,6 +332,7 @@ impl ParsedWorkspace {
             let file = &location.file;
             return Err(format!("{file}: a macro hides what may be a stored type"));
         }
+
         let crate_name = location.module.first().map_or("", String::as_str);
         if let Some(defined) = call.ident
             && let Some(fields) = appended_fields(call.mac.tokens, crate_name)
@@ -316,7 +342,7 @@ impl ParsedWorkspace {
         Ok(())
     }
 
-    /// The definition that `path` names in `module`; `None` if it is not one of the workspace.
+    /// Returns the definition that `path` names in `module`, or `None` if it is outside the workspace.
     pub(crate) fn resolve(&self, module: &[String], path: &[String]) -> Option<&ItemDefinition> {
         let full = self.full_path(module, path, MAX_IMPORT_DEPTH)?;
         self.definitions.get(*self.by_path.get(&full)?)
@@ -338,24 +364,25 @@ impl ParsedWorkspace {
         Some(resolved)
     }
 
-    /// The full path of what `module` declares or imports under `name`.
+    /// Returns the full path of the item that `module` declares or imports under `name`.
     fn resolve_member(&self, module: &[String], name: &str, depth: usize) -> Option<Vec<String>> {
         let declared_path = [module, &[name.to_owned()]].concat();
         if self.by_path.contains_key(&declared_path) || self.imports.contains_key(&declared_path) {
             return Some(declared_path);
         }
-        let (imports, depth) = (self.imports.get(module)?, depth.checked_sub(1)?);
-        if let Some((_, path)) = imports.iter().find(|(imported, _)| imported == name) {
-            return self.full_path(module, path, depth);
+        let imports = self.imports.get(module)?;
+        let depth = depth.checked_sub(1)?;
+        if let Some(import) = imports.iter().find(|import| import.name == name) {
+            return self.full_path(module, &import.path, depth);
         }
-        let mut globs = imports.iter().filter(|(imported, _)| imported == "*");
-        globs.find_map(|(_, path)| {
-            self.resolve_member(&self.full_path(module, path, depth)?, name, depth)
+        let mut globs = imports.iter().filter(|import| import.name == "*");
+        globs.find_map(|glob| {
+            self.resolve_member(&self.full_path(module, &glob.path, depth)?, name, depth)
         })
     }
 }
 
-fn add_imports(tree: &UseTree, mut path: Vec<String>, imports: &mut Vec<(String, Vec<String>)>) {
+fn add_imports(tree: &UseTree, mut path: Vec<String>, imports: &mut Vec<Import>) {
     let (ident, rename) = match tree {
         UseTree::Path(inner) => {
             path.push(inner.ident.to_string());
@@ -367,7 +394,10 @@ fn add_imports(tree: &UseTree, mut path: Vec<String>, imports: &mut Vec<(String,
             }
             return;
         }
-        UseTree::Glob(_) => return imports.push(("*".to_owned(), path)),
+        UseTree::Glob(_) => {
+            let name = "*".to_owned();
+            return imports.push(Import { name, path });
+        }
         UseTree::Name(name) => (&name.ident, None),
         UseTree::Rename(name) => (&name.ident, Some(name.rename.to_string())),
     };
@@ -375,10 +405,13 @@ fn add_imports(tree: &UseTree, mut path: Vec<String>, imports: &mut Vec<(String,
         path.push(ident.to_string());
     }
     let name = rename.or_else(|| path.last().cloned());
-    imports.push((name.unwrap_or_default(), path));
+    imports.push(Import {
+        name: name.unwrap_or_default(),
+        path,
+    });
 }
 
-/// The fields in `struct $name { $(…)* FIELDS }` among the tokens of a `macro_rules!`.
+/// Finds `struct $name { $(…)* FIELDS }` among the tokens of a `macro_rules!`, and returns the fields.
 fn appended_fields(rules: TokenStream, crate_name: &str) -> Option<syn::FieldsNamed> {
     let mut follows_struct = false;
     for token in rules {

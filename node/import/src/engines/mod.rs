@@ -1,4 +1,4 @@
-//! The secrets engines.
+//! Dispatches a secrets engine's mount to the converter for its type.
 
 mod database;
 mod kv;

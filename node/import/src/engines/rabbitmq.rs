@@ -1,4 +1,4 @@
-//! The RabbitMQ engine: its connection, lease settings and roles.
+//! Converts the RabbitMQ engine: its connection, lease settings and roles.
 
 use serde_json::{Map, Value};
 
@@ -17,6 +17,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         config.set("verify_connection", false);
         job.write_endpoint("config/connection", &config.finish()?)
     })?;
+
     let lease = job.convert_record("config/lease", |json| {
         let mut config = JsonRecord::parse(json)?;
         config.copy_durations(&["max_ttl", "ttl"])?;
@@ -28,6 +29,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         job.report_remaining("role/", FindingEffect::Disabled, reason);
         return Ok(());
     }
+
     job.convert_each("role/", |name, json| {
         let mut role = JsonRecord::parse(json)?;
         role.copy_nonzero(&["tags"]);

@@ -1,4 +1,4 @@
-//! SSH issuers and roles.
+//! Converts the SSH engine: issuers and roles.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,10 @@ use crate::{
     source::{ConversionStatus, json_record::JsonRecord},
 };
 
-/// Where the halves of a mount's only CA are, and where early releases had them.
+/// The paths of the keys of a mount's single CA: the current one, then that of early releases.
 const CA_PUBLIC_KEY_PATHS: [&str; 2] = ["config/ca_public_key", "public_key"];
 const CA_PRIVATE_KEY_PATHS: [&str; 2] = ["config/ca_private_key", "config/ca_bundle"];
-/// OpenBao has turned the only CA into an issuer.
+/// This record exists once OpenBao has migrated the single CA to an issuer.
 const MIGRATION_LOG_PATH: &str = "config/migrationLog";
 const ZERO_ADDRESS_PATH: &str = "config/zeroaddress";
 const ALLOW_COMMAS_FIELD: &str = "allow_commas_in_identity_templates";
@@ -24,7 +24,8 @@ const ALLOW_COMMAS_FIELD: &str = "allow_commas_in_identity_templates";
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let has_rsa_ca = convert_issuers(job)?;
     convert_roles(job, has_rsa_ca)?;
-    // Only a salted hash names an OTP, and revoking a lease could not remove it here.
+
+    // An OTP is stored only under its salted hash, and revoking its lease in Strongroom could not remove it. So OTPs are not imported.
     let mut unused_otps = 0_usize;
     for name in job.source.names("otp/") {
         job.source
@@ -35,6 +36,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         let reason = format!("unused OTPs ({unused_otps}) are no longer valid; request new ones");
         job.add_finding(FindingEffect::Changed, "otp/", reason);
     }
+
     // The salt of OTPs, and the host keys of dynamic roles, which the source has stopped using.
     job.source
         .mark_unneeded(&["salt", "keys/", MIGRATION_LOG_PATH]);
@@ -44,12 +46,10 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 /// Returns whether the mount has, or had before OpenBao's migration, a single CA with an RSA key.
 fn convert_issuers(job: &MountJob<'_, '_>) -> Result<bool, ImportError> {
     let has_rsa_ca = job.attempt("config/ca", || {
-        let (public_key, private_key) = (
-            take_ca_key(job, CA_PUBLIC_KEY_PATHS)?,
-            take_ca_key(job, CA_PRIVATE_KEY_PATHS)?,
-        );
+        let public_key = take_ca_key(job, CA_PUBLIC_KEY_PATHS)?;
+        let private_key = take_ca_key(job, CA_PRIVATE_KEY_PATHS)?;
         let is_configured = !public_key.reveal().is_empty() || !private_key.reveal().is_empty();
-        // After the migration these are copies, and their issuer may have been deleted.
+        // After the migration these keys are only copies, and their issuer may have been deleted.
         if is_configured && !job.source.contains(MIGRATION_LOG_PATH) {
             let id = random::uuid().map_err(Failure::from)?;
             store_issuer(job, "config/ca", &id, "", public_key.reveal(), &private_key)?;
@@ -59,16 +59,18 @@ fn convert_issuers(job: &MountJob<'_, '_>) -> Result<bool, ImportError> {
         }
         Ok(public_key.reveal().starts_with("ssh-rsa "))
     })?;
+
     job.convert_each("config/issuer/", |id, stored| {
         let mut stored = JsonRecord::parse(stored)?;
-        let (name, public_key): (String, String) =
-            (stored.take("name")?, stored.take("public_key")?);
+        let name: String = stored.take("name")?;
+        let public_key: String = stored.take("public_key")?;
         let private_key: Secret = stored.take("private_key")?;
         stored.ignore(&["id", "version"]);
         stored.finish()?;
         let subject = format!("config/issuer/{id}");
         store_issuer(job, &subject, id, &name, &public_key, &private_key)
     })?;
+
     job.convert_record("config/issuers", |stored| {
         let mut config = JsonRecord::parse(stored)?;
         config.copy_nonzero(&["default"]);
@@ -81,7 +83,7 @@ fn convert_issuers(job: &MountJob<'_, '_>) -> Result<bool, ImportError> {
     Ok(has_rsa_ca == Some(true))
 }
 
-/// In an attempt: the key at the first of `paths` that has one; empty if none has.
+/// In an attempt: returns the key at the first of `paths` that exists, or an empty key if neither does.
 fn take_ca_key(job: &MountJob<'_, '_>, paths: [&str; 2]) -> Result<Secret, ConversionError> {
     let [current, legacy] = paths.map(|path| job.consume_record(path));
     let Some(stored) = current?.or(legacy?) else {
@@ -120,7 +122,8 @@ fn convert_roles(job: &MountJob<'_, '_>, has_rsa_ca: bool) -> Result<(), ImportE
         Ok(roles)
     })?;
     let mut zero_address_roles = zero_address_roles.unwrap_or_default();
-    // Whether each of them was imported.
+
+    // Whether each zero-address role was imported.
     let mut imported: BTreeMap<_, _> = zero_address_roles
         .iter()
         .map(|name| (name.clone(), false))
@@ -131,7 +134,7 @@ fn convert_roles(job: &MountJob<'_, '_>, has_rsa_ca: bool) -> Result<(), ImportE
             return Ok(());
         };
         match imported.get_mut(name) {
-            // The endpoint of the list reads these again.
+            // These writes are cached, because the `config/zeroaddress` endpoint reads the roles.
             Some(is_imported) => {
                 job.write_endpoint(&path, &fields)?;
                 *is_imported = true;
@@ -142,6 +145,7 @@ fn convert_roles(job: &MountJob<'_, '_>, has_rsa_ca: bool) -> Result<(), ImportE
         }
         Ok(())
     })?;
+
     zero_address_roles.retain(|name| imported.get(name) == Some(&true));
     if !zero_address_roles.is_empty() {
         let mut config = JsonRecord::default();
@@ -153,7 +157,7 @@ fn convert_roles(job: &MountJob<'_, '_>, has_rsa_ca: bool) -> Result<(), ImportE
     Ok(())
 }
 
-/// The request that creates a role; `None` for one that the source cannot use either.
+/// Returns the request fields that create a role, or `None` for a role that the source cannot use either.
 fn role_fields(
     job: &MountJob<'_, '_>,
     path: &str,
@@ -164,6 +168,7 @@ fn role_fields(
         job.report_change(path, "dynamic key roles issue nothing, and were dropped");
         return Ok(None);
     }
+
     let has_template = |list: &str| {
         let text = role.peek(list).and_then(Value::as_str);
         role.peek(&format!("{list}_template")) == Some(&Value::Bool(true))
@@ -173,9 +178,11 @@ fn role_fields(
     if has_templates && role.peek(ALLOW_COMMAS_FIELD).is_none() {
         job.report_change(
             path,
-            "an identity template expands to several principals only for metadata that operators write; set allow_commas_in_identity_templates if others must",
+            "an identity template expands to several principals only for metadata that operators \
+             write; set allow_commas_in_identity_templates if others must",
         );
     }
+
     // The source upgrades a role when it is used, so older forms can remain.
     let version: u32 = role.take("role_version")?;
     if version < 2 && has_rsa_ca {
@@ -185,6 +192,7 @@ fn role_fields(
     if version >= 3 {
         role.set("not_before_duration", not_before);
     }
+
     let lengths = take_key_lengths(&mut role)?;
     role.set("allowed_user_key_lengths", lengths);
     role.copy(&[ALLOW_COMMAS_FIELD]);
@@ -220,7 +228,7 @@ fn role_fields(
     role.finish().map(Some)
 }
 
-/// Takes the allowed sizes by key type. Early releases had one for each.
+/// Takes the allowed key sizes by key type. Early releases stored a single size for each type.
 fn take_key_lengths(role: &mut JsonRecord) -> Result<Map<String, Value>, ConversionError> {
     let legacy_lengths: BTreeMap<String, u32> = role.take("allowed_user_key_lengths")?;
     let mut lists: BTreeMap<String, Option<Vec<u32>>> =
@@ -233,7 +241,7 @@ fn take_key_lengths(role: &mut JsonRecord) -> Result<Map<String, Value>, Convers
         );
     }
     let is_restricted = !lists.is_empty();
-    // The source refuses a type without sizes.
+    // The source refuses keys of a type that has no sizes.
     lists.retain(|_, bits| bits.as_ref().is_some_and(|bits| !bits.is_empty()));
     if is_restricted && lists.is_empty() {
         return Err(ConversionError::skipped(

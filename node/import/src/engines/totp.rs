@@ -1,8 +1,8 @@
-//! TOTP keys.
+//! Converts the keys of the TOTP engine.
 
 use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
-/// By their stored number.
+/// The algorithms, indexed by their stored number.
 const ALGORITHMS: [&str; 3] = ["SHA1", "SHA256", "SHA512"];
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {

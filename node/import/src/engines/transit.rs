@@ -1,6 +1,6 @@
-//! Transit keys. Each becomes a backup for the `restore` endpoint, which leaves it as exportable or unexportable as it was.
+//! Converts transit keys. Each key becomes a backup for the `restore` endpoint, which preserves whether it is exportable.
 //!
-//! Invariant: if a key is left out, `encrypt` creates no key in the mount. Otherwise one name would have ciphertexts of two keys.
+//! Invariant: if a key is left out, `encrypt` creates no key in the mount. Otherwise there could be ciphertexts of two different keys under one name.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::{
 const WRAPPING_KEY_NAME: &str = "import/wrapping-key";
 /// The type number of an HMAC key in OpenBao. `restore` takes OpenBao's numbers.
 const HMAC_KEY_TYPE: u8 = 10;
-/// A key's record lists its versions, and about so many fit in the default `max_entry_size`.
+/// A key's record lists its versions, and about this many fit in the default `max_entry_size`.
 const VERSION_COUNT_WARNING_THRESHOLD: usize = 40_000;
 
 /// The versions of a key, by number.
@@ -32,8 +32,9 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         let imported = job.convert_record(&path, |stored| convert_key(job, name, stored))?;
         all_imported &= imported.is_some() || name == WRAPPING_KEY_NAME;
     }
-    // An archive without a key is left by an interrupted deletion.
+    // An archive without a key is left over from an interrupted deletion.
     job.source.mark_unneeded(&["archive/"]);
+
     for (path, endpoint, field) in [
         ("config/cache", "cache-config", "size"),
         ("config/keys", "config/keys", "disable_upsert"),
@@ -45,6 +46,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         })?;
         all_imported &= imported.is_some() || path == "config/cache" || !job.source.contains(path);
     }
+
     if !all_imported {
         let mut config = JsonRecord::default();
         config.set("disable_upsert", true);
@@ -54,7 +56,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         job.add_finding(
             FindingEffect::Disabled,
             "config/keys",
-            "disable_upsert is set, so that encrypt creates no key in place of one that was not imported; unset it when no client uses such a name",
+            "disable_upsert is set, so that encrypt creates no key in place of one that was not \
+             imported; unset it when no client uses such a name",
         );
     }
     Ok(())
@@ -73,7 +76,7 @@ fn convert_key(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(), 
         .map(drop)
 }
 
-/// The JSON of a backup that has all versions among the key's own.
+/// Builds the JSON of a backup in which `keys` holds all versions, including the archived ones.
 fn build_backup(
     job: &MountJob<'_, '_>,
     name: &str,
@@ -85,7 +88,7 @@ fn build_backup(
     let key_type = convert_key_type(job.source.product(), policy.take("type")?)?;
     policy.set("type", key_type);
     let size: u32 = policy.take("key_size")?;
-    // It is the size of the next version.
+    // `key_size` is the size of the next version.
     policy.set(
         "key_size",
         if key_type == HMAC_KEY_TYPE {
@@ -94,17 +97,22 @@ fn build_backup(
             size
         },
     );
+
     let mut versions = take_versions(&mut policy, archive.as_ref())?;
     if versions.len() > VERSION_COUNT_WARNING_THRESHOLD {
-        let reason = "its versions may exceed the default max_entry_size; trim the key, or raise that setting";
+        let reason = "its versions may exceed the default max_entry_size; trim the key, or raise \
+                      that setting";
         job.report_change(&subject, reason);
     }
-    if upgrade_convergence(&mut policy, &versions)? {
+    let had_convergent_version_2 = upgrade_convergence(&mut policy, &versions)?;
+    if had_convergent_version_2 {
         job.report_change(
             &subject,
-            "versions with convergent encryption version 2 decrypt as before, but encrypt to other ciphertexts; rewrap ciphertexts that are compared",
+            "versions with convergent encryption version 2 decrypt as before, but encrypt to \
+             other ciphertexts; rewrap ciphertexts that are compared",
         );
     }
+
     // Versions of early releases have no HMAC key.
     for version in versions.values_mut() {
         if version.get("hmac_key").is_none_or(is_zero) {
@@ -113,6 +121,7 @@ fn build_backup(
             version.insert("hmac_key".to_owned(), encoded.into());
         }
     }
+
     let numbered = versions.into_iter();
     let numbered = numbered.map(|(number, version)| (number.to_string(), Value::Object(version)));
     policy.set("keys", numbered.collect::<Map<String, Value>>());
@@ -132,19 +141,21 @@ fn build_backup(
         "soft_deleted",
     ]);
     policy.ignore(&["backup_info", "name", "restore_info"]);
+
     let policy = response::object_to_json_bytes(&*policy.finish()?)?;
     let parts: [&[u8]; 3] = [br#"{"policy":"#, policy.as_slice(), b"}"];
     Ok(ZeroizingVec::new(parts.concat()))
 }
 
-/// The number that `restore` takes for a type. From 10 on, the products give them different meanings.
+/// Returns the number that `restore` uses for a key type. From 10 on, the numbers mean different types in Vault and OpenBao.
 fn convert_key_type(product: SourceProduct, number: u8) -> Result<u8, ConversionError> {
     match (product, number) {
         (SourceProduct::Vault, 0..=9) | (SourceProduct::OpenBao, 0..=14) => Ok(number),
         (SourceProduct::Vault, 11) => Ok(HMAC_KEY_TYPE),
         (SourceProduct::Vault | SourceProduct::OpenBao, _) => {
             Err(ConversionError::Skipped(format!(
-                "its type (number {number}) is not supported, or its key material is in another system; move its clients to another key"
+                "its type (number {number}) is not supported, or its key material is in another \
+                 system; move its clients to another key"
             )))
         }
     }
@@ -156,12 +167,13 @@ fn take_versions(
     archive: Option<&ZeroizingVec>,
 ) -> Result<SourceTransitKeyVersions, ConversionError> {
     let mut versions: SourceTransitKeyVersions = policy.take("keys")?;
-    // The earliest releases had one version.
+    // The earliest releases stored a single version, in `key`.
     if let Some(legacy_key) = policy.take_optional::<String>("key")?
         && let Value::Object(version) = json!({ "key": legacy_key })
     {
         versions.entry(1).or_insert(version);
     }
+
     let start: u32 = policy.take("archive_min_version")?;
     let last: u32 = policy.take("archive_version")?;
     policy.ignore(&["latest_version"]);
@@ -169,8 +181,8 @@ fn take_versions(
         return Ok(versions);
     };
     let archived: Vec<Map<String, Value>> = JsonRecord::parse(archive)?.take("keys")?;
-    // The archive is written before the key. After an interrupted trim it starts later than the key says, and after an interrupted
-    // rotation it has a version that never came into use.
+
+    // The archive is written before the key. After an interrupted trim it starts at a later version than the key says, and after an interrupted rotation it has a version that was never used.
     let count = u32::try_from(archived.len()).unwrap_or(u32::MAX);
     let start = start.max(last.saturating_add(1).saturating_sub(count));
     for (number, version) in (start..=last).zip(archived) {
@@ -181,7 +193,7 @@ fn take_versions(
     Ok(versions)
 }
 
-/// Makes a convergent key one of version 3. Returns whether it had versions of version 2, which differs only in how it chooses nonces.
+/// Upgrades a convergent key to version 3 of convergent encryption. Returns whether any key version used version 2, which differs only in how it derives nonces.
 fn upgrade_convergence(
     policy: &mut JsonRecord,
     versions: &SourceTransitKeyVersions,
@@ -190,6 +202,7 @@ fn upgrade_convergence(
     if policy.peek("convergent_encryption").is_none_or(is_zero) {
         return Ok(false);
     }
+
     let uses_hkdf = policy.peek("kdf").and_then(Value::as_u64) == Some(1);
     let mut has_changed = false;
     for version in versions.values() {
@@ -202,7 +215,8 @@ fn upgrade_convergence(
             2 if uses_hkdf => has_changed = true,
             _ => {
                 return Err(ConversionError::skipped(
-                    "its version of convergent encryption is not supported; decrypt its data on the source, and encrypt them with a new key",
+                    "its version of convergent encryption is not supported; decrypt its data on \
+                     the source, and encrypt them with a new key",
                 ));
             }
         }

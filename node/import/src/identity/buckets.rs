@@ -1,4 +1,4 @@
-//! The 256 records in which the source packs all entities, all groups, or all local aliases.
+//! Reads buckets: the 256 records into which the source packs all entities, all groups, or all local aliases.
 
 use prost::Message as _;
 
@@ -10,7 +10,7 @@ use crate::{
     source::compression::decompress,
 };
 
-/// Where buckets are, and the types of their messages.
+/// The storage folder of one kind of bucket, and the message types that it may contain.
 pub(super) struct IdentityBucketKind {
     folder: &'static str,
     message_types: &'static [&'static str],
@@ -29,7 +29,7 @@ pub(super) const LOCAL_ALIASES: IdentityBucketKind = IdentityBucketKind {
     message_types: &["LocalAliases"],
 };
 
-/// Runs `work` with the ID and the message of each item, in one attempt for each bucket. Any failure stops the import.
+/// Calls `convert_item` with the ID and the encoded message of each item, in one attempt for each bucket. Any failure stops the import.
 pub(super) fn for_each_item(
     job: &MountJob<'_, '_>,
     kind: &IdentityBucketKind,
@@ -80,5 +80,5 @@ pub(super) fn belongs_to_namespace(
     }
 }
 
-/// Why an item that is not [`belongs_to_namespace`] is left out.
+/// The reason in the finding for an item for which [`belongs_to_namespace`] is false.
 pub(super) const NO_NAMESPACE_REASON: &str = "its namespace was deleted or is not imported";

@@ -1,7 +1,6 @@
-//! Entities and their aliases. The buckets are read twice, so that only IDs and names stay in memory.
+//! Converts entities and their aliases. The buckets are read twice, so that only IDs and names stay in memory.
 //!
-//! The source tolerates duplicates that Strongroom cannot tell apart. If several entities have the same alias, all of them are disabled:
-//! a login could otherwise reach another user's entity.
+//! The source tolerates duplicates that Strongroom cannot distinguish. If several entities have the same alias, all of them are disabled: a login could otherwise reach another user's entity.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -20,10 +19,10 @@ use crate::{
     job::{MountJob, SourceNamespace},
 };
 
-/// What has to be known about all entities before one is converted.
+/// The result of the first pass over all entities, which is needed to convert any one of them.
 pub(super) struct EntityConverter<'j, 'a> {
     job: &'j MountJob<'j, 'a>,
-    /// A number for each ID, from 0.
+    /// The index of each entity, counted from 0.
     index_by_id: HashMap<String, usize>,
     /// The encoded aliases of local mounts, by the entity's ID.
     local_aliases: HashMap<String, Vec<u8>>,
@@ -31,12 +30,12 @@ pub(super) struct EntityConverter<'j, 'a> {
     duplicate_alias_keys: HashSet<String>,
 }
 
-/// What the entities that are already converted have.
+/// The identifiers that the entities converted so far use.
 #[derive(Default)]
 struct UsedEntityIdentifiers {
     names: HashSet<String>,
     external_ids: HashSet<String>,
-    /// Only contested ones.
+    /// Only the keys of aliases that several entities have.
     aliases: HashSet<String>,
 }
 
@@ -55,6 +54,7 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
             converter.local_aliases.insert(id, message);
             Ok(())
         })?;
+
         let mut owners = HashMap::new();
         buckets::for_each_item(job, &buckets::ENTITIES, |_, message| {
             let entity = converter.decode_entity(&message)?;
@@ -66,6 +66,7 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
                 );
                 return Ok(());
             }
+
             let entity_index = converter.index_by_id.len();
             for alias in &entity.aliases {
                 if *owners.entry(alias_key(alias)).or_insert(entity_index) != entity_index {
@@ -84,12 +85,12 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
         self.index_by_id.len()
     }
 
-    /// Below [`Self::count`], if the entity exists.
+    /// Returns the index of an entity, which is below [`Self::count`], or `None` if it does not exist.
     pub(super) fn index_of(&self, id: &str) -> Option<usize> {
         self.index_by_id.get(id).copied()
     }
 
-    /// An entity with its local aliases.
+    /// Decodes an entity and merges in its local aliases.
     fn decode_entity(&self, message: &[u8]) -> Result<EntityProto, ConversionError> {
         let mut entity = EntityProto::decode(message)?;
         if let Some(local) = self.local_aliases.get(&entity.id) {
@@ -102,7 +103,7 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
         Ok(entity)
     }
 
-    /// `groups_of` gives the IDs of an entity's groups, by its number.
+    /// Converts all entities. `groups_of` returns the IDs of an entity's groups, given its index.
     pub(super) fn convert(
         &self,
         groups_of: impl Fn(usize) -> BTreeSet<String>,
@@ -120,6 +121,7 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
             self.resolve_names(&mut entity, &mut used, restrictive_policies);
             self.resolve_aliases(&mut entity, &mut used);
             mfa.convert_secrets(&entity)?;
+
             let entity = import::ImportedEntity {
                 id: entity.id,
                 name: entity.name,
@@ -137,13 +139,16 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
         })
     }
 
+    /// Makes the entity's name and external ID unique.
     fn resolve_names(
         &self,
         entity: &mut EntityProto,
         used: &mut UsedEntityIdentifiers,
         restrictive_policies: &RestrictivePolicies,
     ) {
-        let (job, subject) = (self.job, report_subject(entity));
+        let job = self.job;
+        let subject = report_subject(entity);
+
         if make_unique(&mut used.names, &mut entity.name, &entity.id) {
             let renamed = format!(
                 "renamed to {:?}, because another entity has the same name apart from case",
@@ -152,13 +157,15 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
             if restrictive_policies.use_entity_names {
                 entity.disabled = true;
                 let reason = format!(
-                    "{renamed}, and disabled, because a restrictive policy uses identity.entity.name; check its rights, then enable it"
+                    "{renamed}, and disabled, because a restrictive policy uses \
+                     identity.entity.name; check its rights, then enable it"
                 );
                 job.add_finding(FindingEffect::Disabled, &subject, reason);
             } else {
                 job.report_change(&subject, renamed);
             }
         }
+
         if !entity.external_id.is_empty() && !used.external_ids.insert(entity.external_id.clone()) {
             entity.external_id.clear();
             job.report_change(
@@ -168,9 +175,10 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
         }
     }
 
-    /// Leaves each alias on one entity, once.
+    /// Removes duplicate aliases, so that each alias is on one entity, once. Disables the entity if it shares an alias of an imported mount.
     fn resolve_aliases(&self, entity: &mut EntityProto, used: &mut UsedEntityIdentifiers) {
-        let (job, subject) = (self.job, report_subject(entity));
+        let job = self.job;
+        let subject = report_subject(entity);
         let mut seen_keys = HashSet::new();
         for alias in std::mem::take(&mut entity.aliases) {
             let key = alias_key(&alias);
@@ -178,11 +186,14 @@ impl<'j, 'a> EntityConverter<'j, 'a> {
             let is_shared = self.duplicate_alias_keys.contains(&key);
             let keeps_alias =
                 seen_keys.insert(key.clone()) && (!is_shared || used.aliases.insert(key));
+
             if is_shared && is_alias_mount_imported(job, &alias) {
                 entity.disabled = true;
                 let owner = if keeps_alias { "this" } else { "the other" };
                 let reason = format!(
-                    "another entity also has {description}, apart from case, so both are disabled and {owner} entity keeps it; merge them or correct the alias, then enable them"
+                    "another entity also has {description}, apart from case, so both are disabled \
+                     and {owner} entity keeps it; merge them or correct the alias, then enable \
+                     them"
                 );
                 job.add_finding(FindingEffect::Disabled, &subject, reason);
             } else if !keeps_alias {

@@ -1,4 +1,4 @@
-//! Groups. The source lists the members in the group; Strongroom lists the groups in the entity.
+//! Converts groups. The source stores a group's members in the group; Strongroom stores an entity's groups in the entity.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -17,15 +17,15 @@ use crate::{
     job::{MountJob, SourceNamespace},
 };
 
-/// What has to be known about all groups before a group or an entity is converted.
+/// The result of the first pass over all groups, which is needed to convert a group or an entity.
 pub(super) struct GroupConverter<'j, 'a> {
     job: &'j MountJob<'j, 'a>,
     namespaces: &'j [SourceNamespace],
     ids: Vec<String>,
     id_set: HashSet<String>,
-    /// The IDs that a group names as its parent.
+    /// The IDs of the groups that are the parent of another group.
     parent_ids: HashSet<String>,
-    /// For each entity, by its number: positions in `ids`.
+    /// The groups of each entity, by the entity's index, as positions in `ids`.
     memberships: Vec<Vec<usize>>,
 }
 
@@ -43,6 +43,7 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
             parent_ids: HashSet::new(),
             memberships: vec![Vec::new(); entities.count()],
         };
+
         buckets::for_each_item(job, &buckets::GROUPS, |_, message| {
             let group = GroupProto::decode(message.as_slice())?;
             if !buckets::belongs_to_namespace(job, namespaces, &group.namespace_id)? {
@@ -56,7 +57,8 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
             if !converter.id_set.insert(group.id.clone()) {
                 return Err(ConversionError::skipped("two groups have the same ID"));
             }
-            // The source keeps the IDs of some deleted entities.
+
+            // The source's member lists still contain the IDs of some deleted entities.
             for entity_index in group.members.iter().filter_map(|id| entities.index_of(id)) {
                 if let Some(groups) = converter.memberships.get_mut(entity_index) {
                     groups.push(converter.ids.len());
@@ -69,7 +71,7 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
         Ok(converter)
     }
 
-    /// The IDs of the groups that the entity with this number is a direct member of.
+    /// Returns the IDs of the groups that an entity is a direct member of.
     pub(super) fn group_ids_of_entity(&self, entity_index: usize) -> BTreeSet<String> {
         let positions = self.memberships.get(entity_index).into_iter().flatten();
         positions
@@ -84,12 +86,14 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
         mfa: &MfaConverter<'_, '_>,
     ) -> Result<(), ImportError> {
         let job = self.job;
-        let (mut names, mut aliases) = (HashSet::new(), HashMap::new());
+        let mut names = HashSet::new();
+        let mut aliases = HashMap::new();
         buckets::for_each_item(job, &buckets::GROUPS, |_, message| {
             let mut group = GroupProto::decode(message.as_slice())?;
             if !self.id_set.contains(&group.id) {
                 return Ok(());
             }
+
             let subject = report_subject(&group);
             self.check_namespaces(&group, entities, restrictive_policies, mfa)?;
             self.resolve_alias(&mut group, &mut aliases)?;
@@ -97,7 +101,8 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
                 let cause = "another group has the same name apart from case";
                 if restrictive_policies.use_group_names {
                     return Err(ConversionError::Skipped(format!(
-                        "{subject}: {cause}, and a restrictive policy uses identity.groups; rename the group and take a new snapshot"
+                        "{subject}: {cause}, and a restrictive policy uses identity.groups; \
+                         rename the group and take a new snapshot"
                     )));
                 }
                 job.report_change(
@@ -105,6 +110,7 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
                     format!("renamed to {:?}, because {cause}", group.name),
                 );
             }
+
             group.parents.retain(|id| self.id_set.contains(id));
             let group = import::ImportedGroup {
                 has_subgroups: self.parent_ids.contains(&group.id),
@@ -123,7 +129,7 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
         })
     }
 
-    /// Leaves each alias on one group. `owners` has the group of each alias so far.
+    /// Ensures that each alias is on one group. `owners` maps each alias seen so far to its group's ID.
     fn resolve_alias(
         &self,
         group: &mut GroupProto,
@@ -137,7 +143,8 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
         };
         if is_alias_mount_imported(self.job, alias) {
             return Err(ConversionError::Skipped(format!(
-                "the groups {other_group_id} and {} both have the alias {:?} of {}, apart from case; delete one alias and take a new snapshot",
+                "the groups {other_group_id} and {} both have the alias {:?} of {}, apart from \
+                 case; delete one alias and take a new snapshot",
                 group.id, alias.name, alias.mount_accessor
             )));
         }
@@ -147,7 +154,7 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
         Ok(())
     }
 
-    /// Whether an ID that is unknown here has the suffix of another namespace.
+    /// Whether an ID that is unknown in this namespace has the suffix of another imported namespace.
     fn is_in_other_namespace(&self, id: &str) -> bool {
         let suffix = id.split_once('.').map_or("root", |(_, suffix)| suffix);
         suffix != self.job.namespace.id
@@ -157,7 +164,7 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
                 .any(|namespace| namespace.id == suffix)
     }
 
-    /// A membership across namespaces has no counterpart. Dropping one is safe only if it grants rights and does nothing else.
+    /// Checks for memberships across namespaces, which Strongroom does not support. Dropping one is safe only if it does nothing but grant capabilities; any other is an error.
     fn check_namespaces(
         &self,
         group: &GroupProto,
@@ -167,7 +174,8 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
     ) -> Result<(), ConversionError> {
         let cross_namespace_error = |other: &str| {
             ConversionError::Skipped(format!(
-                "the group {} is linked to {other} of another namespace; remove that membership and take a new snapshot",
+                "the group {} is linked to {other} of another namespace; remove that membership \
+                 and take a new snapshot",
                 group.id
             ))
         };
@@ -176,11 +184,13 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
         if let Some(parent) = group.parents.iter().find(is_foreign_group) {
             return Err(cross_namespace_error(parent));
         }
+
         let is_foreign_entity =
             |id: &&String| entities.index_of(id).is_none() && self.is_in_other_namespace(id);
         let Some(member) = group.members.iter().find(is_foreign_entity) else {
             return Ok(());
         };
+
         let is_restrictive = |name: &String| {
             restrictive_policies
                 .names
@@ -193,8 +203,10 @@ impl<'j, 'a> GroupConverter<'j, 'a> {
         {
             return Err(cross_namespace_error(member));
         }
+
         let reason = format!(
-            "its members of other namespaces, such as {member}, were removed; grant them these rights by a policy of their own namespace"
+            "its members of other namespaces, such as {member}, were removed; grant them these \
+             rights by a policy of their own namespace"
         );
         self.job
             .add_finding(FindingEffect::NotImported, &report_subject(group), reason);

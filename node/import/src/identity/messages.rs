@@ -48,7 +48,7 @@ pub(super) struct EntityProto {
     pub(super) merged: Vec<String>,
     #[prost(string, repeated, tag = "8")]
     pub(super) policies: Vec<String>,
-    /// By the ID of the MFA method.
+    /// The MFA enrollments, by the ID of the MFA method.
     #[prost(btree_map = "string, message", tag = "10")]
     pub(super) enrollments: BTreeMap<String, MfaEnrollmentProto>,
     #[prost(bool, tag = "11")]
@@ -99,7 +99,7 @@ pub(super) struct GroupProto {
     pub(super) policies: Vec<String>,
     #[prost(string, repeated, tag = "4")]
     pub(super) parents: Vec<String>,
-    /// Entities.
+    /// The IDs of the member entities.
     #[prost(string, repeated, tag = "5")]
     pub(super) members: Vec<String>,
     #[prost(btree_map = "string, string", tag = "6")]

@@ -1,7 +1,6 @@
-//! Login MFA, which the source keeps below `sys/` and Strongroom in the identity mount.
+//! Converts login MFA, which the source stores below `sys/` and Strongroom in the identity mount.
 //!
-//! A record is in the folder of its namespace or in that of the root; its `namespace_id` says whose it is. A TOTP secret is in the
-//! namespace of its entity, whichever namespace the method has.
+//! A record is in the folder of its namespace or in that of the root namespace; its `namespace_id` names the namespace that owns it. A TOTP secret is in the namespace of its entity, whichever namespace the method belongs to.
 
 use std::collections::{HashMap, HashSet};
 
@@ -26,19 +25,19 @@ const ENFORCEMENTS_PREFIX: &str = "sys/login-mfa/enforcement/";
 const TOTP_SECRETS_PREFIX: &str = "sys/mfa/totpkeys/";
 const MAX_KEY_SIZE: u32 = 1024;
 const MAX_QR_SIZE: i32 = 2048;
-/// What the source uses for a method that is older than the setting.
+/// The source's value for a method that predates `max_validation_attempts`.
 const DEFAULT_MAX_VALIDATION_ATTEMPTS: u32 = 5;
 
-/// What the conversion of entities and groups needs to know.
+/// The MFA state that the conversion of entities and groups needs.
 pub(super) struct MfaConverter<'j, 'a> {
     job: &'j MountJob<'j, 'a>,
-    /// That of the namespace, then that of the root.
+    /// The folder of the namespace, then that of the root namespace.
     folders: Vec<SourceFolder<'a>>,
-    /// The TOTP methods of the namespaces above, by ID.
+    /// The TOTP methods of the ancestor namespaces, by ID.
     inherited_methods: HashMap<String, MfaMethodProto>,
     /// The IDs of the methods that are stored in this namespace.
     stored_method_ids: HashSet<String>,
-    /// The groups that enforcements of this namespace or of one above name.
+    /// The IDs of the groups that an enforcement of this namespace or of an ancestor selects.
     enforced_group_ids: HashSet<String>,
 }
 
@@ -59,6 +58,7 @@ pub(super) fn convert<'j, 'a>(
         stored_method_ids: HashSet::new(),
         enforced_group_ids: HashSet::new(),
     };
+
     mfa.load_from_ancestors(namespaces)?;
     for folder in &folders {
         mfa.convert_methods(&folder.subfolder(METHODS_PREFIX))?;
@@ -71,7 +71,7 @@ pub(super) fn convert<'j, 'a>(
 }
 
 impl MfaConverter<'_, '_> {
-    /// Reads what the namespaces above have. Their own jobs report malformed records.
+    /// Reads the TOTP methods and enforcements of the ancestor namespaces. Malformed records are ignored: the ancestors' own jobs report them.
     fn load_from_ancestors(&mut self, namespaces: &[SourceNamespace]) -> Result<(), ImportError> {
         let job = self.job;
         let current_namespace = job.namespace;
@@ -80,6 +80,7 @@ impl MfaConverter<'_, '_> {
                 && current_namespace.path.starts_with(&candidate.path)
         };
         let ancestors: Vec<_> = namespaces.iter().filter(is_ancestor).collect();
+
         for namespace in &ancestors {
             let folder = job.context.source.folder(&namespace.folder);
             let methods = folder.subfolder(METHODS_PREFIX);
@@ -92,6 +93,7 @@ impl MfaConverter<'_, '_> {
                     self.inherited_methods.insert(method.id.clone(), method);
                 }
             }
+
             let enforcements = folder.subfolder(ENFORCEMENTS_PREFIX);
             for name in enforcements.names("") {
                 let stored = enforcements.get(name)?.unwrap_or_default();
@@ -103,14 +105,14 @@ impl MfaConverter<'_, '_> {
         Ok(())
     }
 
-    /// Whether the records in `folder` are this namespace's, unless they say otherwise.
+    /// Whether `folder` lies within the storage folder of this namespace.
     fn is_in_namespace_folder(&self, folder: &SourceFolder<'_>) -> bool {
         folder.prefix().starts_with(&self.job.namespace.folder)
     }
 
     fn belongs_to_namespace(&self, folder: &SourceFolder<'_>, stored_id: &str) -> bool {
         let current_namespace = self.job.namespace;
-        // Nothing in the folder of a child namespace belongs to another one.
+        // Every record in the folder of a namespace other than the root belongs to that namespace.
         (!current_namespace.folder.is_empty() && self.is_in_namespace_folder(folder))
             || namespace_id_or_root(stored_id) == current_namespace.id
     }
@@ -168,26 +170,33 @@ impl MfaConverter<'_, '_> {
         &mut self,
         mut enforcement: MfaEnforcementProto,
     ) -> Result<(), ConversionError> {
-        let (job, subject) = (self.job, report_subject(&enforcement));
+        let job = self.job;
+        let subject = report_subject(&enforcement);
+
         for id in &enforcement.method_ids {
-            // An enforcement finds only the methods of its own namespace.
+            // An enforcement can use only methods of its own namespace, so copy an inherited one.
             if let Some(method) = self.inherited_methods.get(id)
                 && self.stored_method_ids.insert(id.clone())
             {
                 store_method(job, method)?;
-                let reason = "an enforcement uses this method of a parent namespace, so it was copied; change both copies together";
+                let reason = "an enforcement uses this method of a parent namespace, so it was \
+                              copied; change both copies together";
                 job.report_change(&format!("mfa/method/{id}"), reason);
             }
         }
+
         let ids = &mut enforcement.method_ids;
         if !ids.iter().any(|id| self.stored_method_ids.contains(id)) {
-            let reason = "none of its MFA methods is imported, so the logins that it selects are refused; set mfa_method_ids to a TOTP method, and enroll the users";
+            let reason = "none of its MFA methods is imported, so the logins that it selects are \
+                          refused; set mfa_method_ids to a TOTP method, and enroll the users";
             job.add_finding(FindingEffect::Disabled, &subject, reason);
         } else if !ids.iter().all(|id| self.stored_method_ids.contains(id)) {
             ids.retain(|id| self.stored_method_ids.contains(id));
-            let reason = "some of its MFA methods are not imported, so it accepts only the others; enroll the users in one of its TOTP methods";
+            let reason = "some of its MFA methods are not imported, so it accepts only the \
+                          others; enroll the users in one of its TOTP methods";
             job.add_finding(FindingEffect::Disabled, &subject, reason);
         }
+
         let selects = |mount_type: &str| {
             enforcement
                 .types
@@ -196,9 +205,11 @@ impl MfaConverter<'_, '_> {
         };
         if selects("aws-ec2") && !selects("aws") {
             enforcement.types.push("aws".to_owned());
-            let reason = "aws was added to auth_method_types, because mounts of the type aws-ec2 have the type aws here";
+            let reason = "aws was added to auth_method_types, because mounts of the type aws-ec2 \
+                          have the type aws here";
             job.report_change(&subject, reason);
         }
+
         self.enforced_group_ids
             .extend(enforcement.group_ids.iter().cloned());
         let enforcement = import::LoginEnforcement {
@@ -213,21 +224,25 @@ impl MfaConverter<'_, '_> {
         run_in_transaction(job, |rows| import::login_enforcement(rows, enforcement))
     }
 
-    /// Whether an enforcement names this group.
+    /// Whether an enforcement selects this group.
     pub(super) fn is_group_enforced(&self, id: &str) -> bool {
         self.enforced_group_ids.contains(id)
     }
 
-    /// In an attempt: converts the TOTP secrets of `entity`. Without one, its logins fail the method.
+    /// In an attempt: converts the TOTP secrets of `entity`. If a secret is missing, the entity's logins fail that MFA method.
     pub(super) fn convert_secrets(&self, entity: &EntityProto) -> Result<(), ImportError> {
         for (method_id, enrollment) in &entity.enrollments {
-            let exists = self.stored_method_ids.contains(method_id)
+            let has_method = self.stored_method_ids.contains(method_id)
                 || self.inherited_methods.contains_key(method_id);
+            if !has_method {
+                continue;
+            }
             let path = format!("{TOTP_SECRETS_PREFIX}{method_id}/{}", entity.id);
             let folder = self.folders.iter().find(|folder| folder.contains(&path));
-            let (true, Some(folder), Some(totp)) = (exists, folder, &enrollment.totp) else {
+            let (Some(folder), Some(totp)) = (folder, &enrollment.totp) else {
                 continue;
             };
+
             let stored = folder.get(&path)?.unwrap_or_default();
             match self.store_secret(method_id, &entity.id, &stored, totp) {
                 Ok(()) => folder.mark(&path, ConversionStatus::Converted),
@@ -257,7 +272,7 @@ impl MfaConverter<'_, '_> {
         })
     }
 
-    /// The secrets that are left belong to deleted entities, methods or enrollments.
+    /// Marks the remaining TOTP secrets as unneeded: they belong to deleted entities, methods or enrollments.
     pub(super) fn finish(&self) {
         if let Some(folder) = self.folders.first() {
             folder.mark_unneeded(&[TOTP_SECRETS_PREFIX]);
@@ -293,7 +308,7 @@ fn totp_settings(
     })
 }
 
-/// In an attempt: stores a TOTP method, and fails for any other.
+/// In an attempt: stores a TOTP method. Fails for a method of any other type.
 fn store_method(job: &MountJob<'_, '_>, method: &MfaMethodProto) -> Result<(), ConversionError> {
     let Some(totp) = &method.totp else {
         return Err(ConversionError::Skipped(format!(

@@ -1,7 +1,6 @@
-//! The identity mount of a namespace, and the namespace's login MFA.
+//! Converts the identity mount of a namespace, and the namespace's login MFA.
 //!
-//! Invariant: no entity, group or login enforcement is left out while its logins go on. They would create new entities, without the
-//! denials and the MFA of the old ones. So a record of these that cannot be converted stops the import.
+//! Invariant: no entity, group or login enforcement is left out while its users can still log in. Their logins would create new entities, without the denials and the MFA of the old ones. So any such record that cannot be converted stops the import.
 
 mod buckets;
 mod entities;
@@ -29,7 +28,7 @@ pub(crate) fn convert(
     job: &MountJob<'_, '_>,
     namespaces: &[SourceNamespace],
 ) -> Result<(), ImportError> {
-    // Says how the source compared names when it last started.
+    // This record says how the source compared names when it last started.
     job.source.mark_unneeded(&["casesensitivity"]);
     let mfa = mfa::convert(job, namespaces)?;
     let restrictive_policies = RestrictivePolicies::load(job)?;
@@ -45,10 +44,10 @@ pub(crate) fn convert(
     oidc::convert(job)
 }
 
-/// Which ACL policies of the namespace may take rights away. It errs towards yes.
+/// The ACL policies of the namespace that may restrict access. The check is a text search that errs toward including a policy.
 #[derive(Default)]
 struct RestrictivePolicies {
-    /// Their names.
+    /// Their names, case-folded.
     names: HashSet<String>,
     /// Whether one of them has a template with the name of an entity.
     use_entity_names: bool,
@@ -75,7 +74,7 @@ impl RestrictivePolicies {
     }
 }
 
-/// In an attempt: runs a function of [`import`]. What it stores does not stay in memory.
+/// In an attempt: runs a function of [`import`]. Its writes are not cached.
 fn run_in_transaction(
     job: &MountJob<'_, '_>,
     work: impl FnOnce(&Transaction<'_>) -> Result<(), Failure>,
@@ -83,7 +82,7 @@ fn run_in_transaction(
     job.run_in_engine_uncached(async move |cx: Cx<'_>| work(cx.store))
 }
 
-/// An attempt that stops the import if it fails.
+/// Runs an attempt that stops the import if it fails.
 fn attempt_or_abort(
     job: &MountJob<'_, '_>,
     subject: &str,
@@ -91,17 +90,21 @@ fn attempt_or_abort(
 ) -> Result<(), ImportError> {
     let outcome = job.attempt(subject, || {
         work().map_err(|problem| match problem {
-            ConversionError::Skipped(reason) => ConversionError::Fatal(ImportError::Unsupported(format!(
-                "{}: {subject} cannot be imported, and logins would lose restrictions without it: {reason}",
-                job.mount.target.path
-            ))),
+            ConversionError::Skipped(reason) => {
+                let message = format!(
+                    "{}: {subject} cannot be imported, and logins would lose restrictions without \
+                     it: {reason}",
+                    job.mount.target.path
+                );
+                ConversionError::Fatal(ImportError::Unsupported(message))
+            }
             ConversionError::Fatal(error) => ConversionError::Fatal(error),
         })
     });
     outcome.map(|_| ())
 }
 
-/// The ID of a record's namespace. Records that are older than namespaces have none.
+/// Returns the ID of a record's namespace. Records that predate namespaces store none.
 fn namespace_id_or_root(stored: &str) -> &str {
     if stored.is_empty() { "root" } else { stored }
 }
@@ -125,18 +128,18 @@ fn convert_alias(alias: messages::AliasProto) -> import::ImportedAlias {
     }
 }
 
-/// What Strongroom finds an alias by.
+/// Returns the key by which Strongroom looks up an alias.
 fn alias_key(alias: &messages::AliasProto) -> String {
     format!("{}/{}", alias.mount_accessor, alias.name.legacy_case())
 }
 
-/// Whether the mount of `alias` is imported, so that somebody can log in with it.
+/// Whether the mount of `alias` is imported, so that a client can log in with the alias.
 fn is_alias_mount_imported(job: &MountJob<'_, '_>, alias: &messages::AliasProto) -> bool {
     let mut mounts = job.namespace.mounts.iter();
     mounts.any(|mount| mount.target.accessor == alias.mount_accessor)
 }
 
-/// In an attempt: `names` without the root policy, which only a token can have.
+/// In an attempt: returns `names` without the root policy, which only a token can have.
 fn without_root_policy(
     job: &MountJob<'_, '_>,
     subject: &str,
@@ -150,7 +153,7 @@ fn without_root_policy(
     names
 }
 
-/// Adds `name` to `taken`. If it is there already, without regard to case, appends `id` to it and returns true.
+/// Adds `name` to `used_names`. If it is already there, ignoring case, appends `id` to `name` first. Returns whether it was renamed.
 fn make_unique(used_names: &mut HashSet<String>, name: &mut String, id: &str) -> bool {
     let mut renamed = false;
     while !used_names.insert(name.legacy_case()) {

@@ -1,4 +1,4 @@
-//! Identity tokens and OIDC providers.
+//! Converts the keys and roles of identity tokens, and OIDC providers.
 //!
 //! Invariant: the built-in `default` key and provider allow all clients, so one that cannot be converted is replaced by one that allows none.
 
@@ -28,12 +28,15 @@ const SECONDS_PER_DAY: u64 = 86_400;
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let has_issuer = job.convert_record(CONFIG_PATH, |stored| convert_config(job, stored))?;
     if has_issuer != Some(true) && job.source.names(ROLES_PREFIX).next().is_some() {
-        let reason = "without an issuer, the source put its api_addr into the iss claim; set issuer to that address";
+        let reason = "without an issuer, the source put its api_addr into the iss claim; set \
+                      issuer to that address";
         job.add_finding(FindingEffect::Changed, "oidc/config", reason);
     }
+
     job.convert_each(KEYS_PREFIX, |name, stored| convert_key(job, name, stored))?;
-    // The others have expired, or are copies of what the signing keys contain.
+    // The public keys that `convert_key` did not use have expired, or are copies of what the signing keys contain.
     job.source.mark_unneeded(&[PUBLIC_KEYS_PREFIX]);
+
     job.convert_each(ROLES_PREFIX, |name, stored| convert_role(job, name, stored))?;
     job.convert_each(SCOPES_PREFIX, |name, stored| {
         convert_scope(job, name, stored)
@@ -50,6 +53,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     replace_failed_defaults(job)
 }
 
+/// Replaces a `default` key or provider that was not converted by one that allows no client.
 fn replace_failed_defaults(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let failed = |folder: &str| {
         job.source.status(&format!("{folder}default")) == Some(ConversionStatus::Reported)
@@ -76,7 +80,7 @@ fn replace_failed_defaults(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     Ok(())
 }
 
-/// Returns whether there is an issuer.
+/// Converts `oidc/config`. Returns whether it sets an issuer.
 fn convert_config(job: &MountJob<'_, '_>, stored: &[u8]) -> Result<bool, ConversionError> {
     let mut config = JsonRecord::parse(stored)?;
     config.copy_nonzero(&["issuer"]);
@@ -110,10 +114,11 @@ fn convert_key(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(), 
         key.signing
             .extend(record.take_optional::<JwkMembers>(field)?);
     }
+
     let now_ms = job.context.now_ms;
     for entry in record.take::<Vec<SourceOidcKeyRingEntry>>("key_ring")? {
         let expires_at_ms = match time::parse_unix_ms(&entry.expire_at)? {
-            // No token outlives this.
+            // The entry has no expiry. No token that it signed outlives this time.
             0 => now_ms.saturating_add(key.verification_ttl.saturating_mul(1000)),
             expires_at_ms => expires_at_ms,
         };
@@ -128,12 +133,13 @@ fn convert_key(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<(), 
                 .push((serde_json::from_slice(&public_key)?, expires_at_ms));
         }
     }
+
     record.ignore(&["name"]);
     record.finish()?;
     run_in_transaction(job, |rows| import::oidc_key(rows, name, key))
 }
 
-/// Reports a template that does not work here. It is stored all the same, for the operator to correct.
+/// Reports a template that Strongroom does not accept. It is stored anyway, for the operator to correct.
 fn check_template(job: &MountJob<'_, '_>, subject: &str, template: &str) {
     if let Err(ConversionError::Skipped(reason)) =
         import::check_template(template).map_err(ConversionError::from)
@@ -162,7 +168,7 @@ fn convert_scope(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<()
     let template: String = record.take("template")?;
     record.finish()?;
     check_template(job, &format!("oidc/scope/{name}"), &template);
-    // It stays in memory: a provider checks that its scopes exist.
+    // The write is cached, because a provider checks that its scopes exist.
     job.run_in_engine(async move |cx: Cx<'_>| {
         import::oidc_scope(cx.store, name, description, template)
     })
@@ -173,7 +179,7 @@ fn convert_assignment(
     name: &str,
     stored: &[u8],
 ) -> Result<(), ConversionError> {
-    // Built in, and not changeable in either product.
+    // This assignment is built in, and cannot be changed in the source or in Strongroom.
     if name == "allow_all" {
         return Ok(());
     }
@@ -184,7 +190,8 @@ fn convert_assignment(
         if ids.iter().any(|id| id == "*") {
             ids.retain(|id| id != "*");
             let reason = format!(
-                "\"*\" was removed from {field}: it matched nobody in the source, and would match everybody here"
+                "\"*\" was removed from {field}: it matched nobody in the source, and would match \
+                 everybody here"
             );
             job.report_change(&path, reason);
         }
@@ -219,21 +226,25 @@ fn convert_client(
         id_token_ttl: record.take_seconds("id_token_ttl")?,
         access_token_ttl: record.take_seconds("access_token_ttl")?,
     };
-    // Only OpenBao has these two.
+
+    // Only OpenBao has these two fields.
     let uses_code = record
         .take_optional::<bool>("authorization_code")?
         .unwrap_or(true);
     let uses_credentials: bool = record.take("client_credentials")?;
     record.ignore(&["name", "namespace_id"]);
     record.finish()?;
+
     let subject = format!("oidc/client/{name}");
     if uses_credentials {
-        let reason = "the client credentials flow is not supported; let the client log in and use an identity token role";
+        let reason = "the client credentials flow is not supported; let the client log in and use \
+                      an identity token role";
         job.add_finding(FindingEffect::NotImported, &subject, reason);
     }
     if !uses_code {
         client.assignments.clear();
-        let reason = "the authorization code flow cannot be turned off, so its assignments were removed instead";
+        let reason = "the authorization code flow cannot be turned off, so its assignments were \
+                      removed instead";
         job.add_finding(FindingEffect::Disabled, &subject, reason);
     }
     run_in_transaction(job, |rows| import::oidc_client(rows, name, client))
@@ -246,14 +257,15 @@ fn convert_provider(
 ) -> Result<(), ConversionError> {
     let path = format!("oidc/provider/{name}");
     let mut record = JsonRecord::parse(stored)?;
-    // Always sent: `default` allows all clients unless it is told otherwise.
+    // Always sent, because the `default` provider allows all clients unless this field is set.
     let clients: Vec<String> = record.take("allowed_client_ids")?;
     let is_used = !clients.is_empty() && job.source.names(CLIENTS_PREFIX).next().is_some();
     record.set("allowed_client_ids", clients);
     record.copy_nonzero(&["issuer", "scopes_supported"]);
     let fields = record.finish()?;
     if is_used && !fields.contains_key("issuer") {
-        let reason = "without an issuer, the source put its api_addr into the iss claim; if clients use this provider, set issuer to that address";
+        let reason = "without an issuer, the source put its api_addr into the iss claim; if \
+                      clients use this provider, set issuer to that address";
         job.report_change(&path, reason);
     }
     job.write_endpoint_uncached(&path, &fields).map(|_| ())

@@ -9,57 +9,57 @@ use strongroom_kit::{
     Transaction, managed::NoManagedKeys,
 };
 
-use super::MountJob;
+use super::{MountJob, rows::WriteMode};
 use crate::error::ConversionError;
 
-/// Seconds. The source's server-wide limit is in its configuration file, not in the snapshot.
+/// Stands in for the source's server-wide `max_lease_ttl`, which is in its configuration file and not in the snapshot.
 const UNLIMITED_TTL_SECONDS: u64 = 100 * 365 * 86_400;
 
 thread_local! {
-    /// The fields that each endpoint has, by the address of its row.
+    /// The field names of each endpoint, by the memory address of its row.
     static FIELD_NAME_CACHE: RefCell<HashMap<usize, Vec<String>>> = RefCell::default();
 }
 
 impl MountJob<'_, '_> {
-    /// In an attempt: writes to an endpoint of the mount that calls no other system. What it stores can be read by later calls.
+    /// In an attempt: writes to an endpoint of the mount, which must not call another system. Its writes are cached, so later calls can read them.
     pub(crate) fn write_endpoint(
         &self,
         path: &str,
         fields: &RequestFields,
     ) -> Result<Response, ConversionError> {
-        self.call_endpoint(path, fields, true)
+        self.call_endpoint(path, fields, WriteMode::Cached)
     }
 
-    /// As [`MountJob::write_endpoint`], for objects that may be very many. What it stores does not stay in memory.
+    /// Like [`MountJob::write_endpoint`], for objects that can be numerous. Its writes are not cached.
     pub(crate) fn write_endpoint_uncached(
         &self,
         path: &str,
         fields: &RequestFields,
     ) -> Result<Response, ConversionError> {
-        self.call_endpoint(path, fields, false)
+        self.call_endpoint(path, fields, WriteMode::Uncached)
     }
 
-    /// In an attempt: runs a function of the mount's engine in a transaction. What it stores can be read by later calls.
+    /// In an attempt: runs a function of the mount's engine in a transaction. Its writes are cached, so later calls can read them.
     pub(crate) fn run_in_engine<T>(
         &self,
         work: impl AsyncFnOnce(Cx<'_>) -> Result<T, Failure>,
     ) -> Result<T, ConversionError> {
-        self.transact("", &RequestFields::default(), true, work)
+        self.transact("", &RequestFields::default(), WriteMode::Cached, work)
     }
 
-    /// As [`MountJob::run_in_engine`], for objects that may be very many. What it stores does not stay in memory.
+    /// Like [`MountJob::run_in_engine`], for objects that can be numerous. Its writes are not cached.
     pub(crate) fn run_in_engine_uncached<T>(
         &self,
         work: impl AsyncFnOnce(Cx<'_>) -> Result<T, Failure>,
     ) -> Result<T, ConversionError> {
-        self.transact("", &RequestFields::default(), false, work)
+        self.transact("", &RequestFields::default(), WriteMode::Uncached, work)
     }
 
     fn call_endpoint(
         &self,
         path: &str,
         fields: &RequestFields,
-        cache_writes: bool,
+        write_mode: WriteMode,
     ) -> Result<Response, ConversionError> {
         let table = import::engine(&self.mount.target);
         let table = table.ok_or_else(|| ConversionError::skipped("the mount has no engine"))?;
@@ -67,7 +67,7 @@ impl MountJob<'_, '_> {
         let row =
             row.map_err(|_| ConversionError::skipped("its name is not valid in Strongroom"))?;
         check_field_names(row, fields)?;
-        let mut response = self.transact(path, fields, cache_writes, async |cx: Cx<'_>| {
+        let mut response = self.transact(path, fields, write_mode, async |cx: Cx<'_>| {
             table.handle_request(&(), cx.store, cx.request).await
         })?;
         match response.refusal.take() {
@@ -76,11 +76,12 @@ impl MountJob<'_, '_> {
         }
     }
 
+    /// Runs `work` in a transaction, as a write request to `path` with root capabilities.
     fn transact<T>(
         &self,
         path: &str,
         fields: &RequestFields,
-        cache_writes: bool,
+        write_mode: WriteMode,
         work: impl AsyncFnOnce(Cx<'_>) -> Result<T, Failure>,
     ) -> Result<T, ConversionError> {
         let mut mount = import::facts(&self.mount.target);
@@ -105,7 +106,8 @@ impl MountJob<'_, '_> {
             identities: &self.rows,
             managed_keys: &NoManagedKeys,
         };
-        self.rows.set_cache_writes(cache_writes);
+
+        self.rows.set_write_mode(write_mode);
         let store = Transaction::new(&self.rows);
         let cx = Cx {
             engine: &(),
@@ -113,6 +115,7 @@ impl MountJob<'_, '_> {
             request: &request,
         };
         let outcome = self.context.runtime.block_on(work(cx));
+
         if outcome.is_ok() {
             self.rows.apply(store.finish());
         }
@@ -137,7 +140,7 @@ fn check_field_names(row: &'static Row, fields: &RequestFields) -> Result<(), Co
     })
 }
 
-/// Empty for an endpoint that takes any field.
+/// Returns the names of the fields that an endpoint recognizes, or an empty list if it accepts any field.
 fn field_names(row: &Row) -> Vec<String> {
     let schema = (row.ask)();
     let declared = schema.get("properties").and_then(Value::as_object);

@@ -2,15 +2,15 @@
 
 use strongroom_api::{mounts::Mount, namespaces::Namespace};
 
-/// A namespace of the source. The root is one too.
+/// A namespace of the source, possibly the root namespace.
 pub(crate) struct SourceNamespace {
-    /// What its tokens and lease IDs end with; `root` for the root.
+    /// The suffix of its tokens and lease IDs; `root` for the root namespace.
     pub(crate) id: String,
     /// The full path, with a trailing slash; empty for the root.
     pub(crate) path: String,
     /// The prefix of its records: `namespaces/<uuid>/`, or empty for the root.
     pub(crate) folder: String,
-    /// What it becomes.
+    /// The Strongroom namespace that it becomes.
     pub(crate) target: Namespace,
     /// The mounts that are imported, the four built-in ones included.
     pub(crate) mounts: Vec<SourceMount>,
@@ -20,17 +20,17 @@ pub(crate) struct SourceNamespace {
 
 /// A mount that is imported.
 pub(crate) struct SourceMount {
-    /// What it becomes, with the source's UUID, accessor and full path. `kind` is Strongroom's name of the type.
+    /// The Strongroom mount that it becomes, with the source's UUID, accessor and full path. `kind` is Strongroom's name of the type.
     pub(crate) target: Mount,
     /// The prefix of its records, with a trailing slash: `logical/<uuid>/` or `auth/<uuid>/` below that of the namespace. For `sys/` it is
     /// `sys/`, and for `auth/token/` it is `sys/token/`.
     pub(crate) folder: String,
-    /// Version 2 of `kv` keeps its records below this.
+    /// The name of the subfolder in which KV version 2 stores its records.
     pub(crate) backend_aware_uuid: String,
 }
 
 impl SourceNamespace {
-    /// The first mount of this type; for the built-in ones, which are `system`, `token`, `identity` and `cubbyhole`.
+    /// Returns the built-in mount of this type, which is `system`, `token`, `identity` or `cubbyhole`.
     pub(crate) fn built_in_mount(&self, mount_type: &str) -> Option<&SourceMount> {
         self.mounts
             .iter()

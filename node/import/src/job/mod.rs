@@ -1,6 +1,8 @@
-//! The conversion of one mount: its records in the snapshot, its engine in memory, and the report.
+//! The conversion of one mount: its records in the snapshot, its engine in memory, and its findings.
 //!
-//! Invariant: what [`MountJob::attempt`] writes is sent whole or not at all, so no object arrives without its restrictions.
+//! An *attempt* ([`MountJob::attempt`]) converts one object atomically. A function whose documentation starts with "In an attempt" must be called inside one.
+//!
+//! Invariant: the writes of an attempt are sent completely or not at all, so no object is imported without its restrictions.
 
 mod engine;
 mod layout;
@@ -20,25 +22,25 @@ use crate::{
     source::{ConversionStatus, SourceFolder, SourceSnapshot},
 };
 
-/// Takes the result of a conversion.
+/// Receives the items that a conversion produces.
 pub trait ImportSink {
-    /// Takes the next item. It may block.
+    /// Receives the next item. It may block.
     fn send(&mut self, item: ImportItem) -> Result<(), ImportError>;
 
-    /// `done` of the snapshot's records have been dealt with. Called very often.
+    /// Reports how many of the snapshot's records have been processed. Called very often.
     fn progress(&mut self, processed_records: usize) {
         let _ = processed_records;
     }
 }
 
-/// What all jobs of a conversion share.
+/// The state that all jobs of a conversion share.
 pub(crate) struct ConversionContext<'a> {
     pub(crate) source: &'a SourceSnapshot,
-    /// Milliseconds since the Unix epoch.
+    /// The current time, in milliseconds since the Unix epoch.
     pub(crate) now_ms: u64,
     sink: RefCell<&'a mut dyn ImportSink>,
     findings: RefCell<Vec<ImportFinding>>,
-    /// Without an I/O driver, so no handler can reach another system.
+    /// It has no I/O driver, so no handler can reach another system.
     runtime: Runtime,
 }
 
@@ -84,13 +86,19 @@ impl<'a> ConversionContext<'a> {
     }
 }
 
-/// What an attempt has done so far.
+/// The output of the current attempt, held back until its outcome is known.
 #[derive(Default)]
 struct AttemptBuffer {
     items: Vec<ImportItem>,
-    /// Records that it has used.
+    /// The paths of the source records that the attempt has consumed.
     consumed_paths: Vec<String>,
-    findings: Vec<(FindingEffect, String, String)>,
+    changes: Vec<BufferedChange>,
+}
+
+/// A [`FindingEffect::Changed`] finding that is reported only if its attempt succeeds.
+struct BufferedChange {
+    subject: String,
+    reason: String,
 }
 
 /// Converts one mount.
@@ -120,9 +128,9 @@ impl<'j, 'a> MountJob<'j, 'a> {
         }
     }
 
-    /// Runs `work`, and returns its result if it succeeds. Then what it has written is sent, and the records that it has
-    /// [used](MountJob::mark_consumed) count as converted. Otherwise nothing is sent, they count as reported, and `subject` is reported as not imported.
-    /// Attempts do not nest.
+    /// Runs `work` as one attempt. Attempts do not nest.
+    ///
+    /// If `work` succeeds, its writes are sent, the records that it has [consumed](MountJob::mark_consumed) count as converted, and its result is returned. Otherwise nothing is sent, those records count as reported, `subject` is reported as not imported, and the result is `None`. A fatal error is returned instead of being reported.
     pub(crate) fn attempt<T>(
         &self,
         subject: &str,
@@ -132,9 +140,10 @@ impl<'j, 'a> MountJob<'j, 'a> {
         let AttemptBuffer {
             items,
             consumed_paths,
-            findings,
+            changes,
         } = self.pending.take();
         self.rows.end_attempt(outcome.is_ok());
+
         let status = if outcome.is_ok() {
             ConversionStatus::Converted
         } else {
@@ -143,10 +152,11 @@ impl<'j, 'a> MountJob<'j, 'a> {
         for path in consumed_paths {
             self.source.mark(&path, status);
         }
+
         match outcome {
             Ok(result) => {
-                for (effect, subject, reason) in findings {
-                    self.add_finding(effect, &subject, reason);
+                for BufferedChange { subject, reason } in changes {
+                    self.add_finding(FindingEffect::Changed, &subject, reason);
                 }
                 items
                     .into_iter()
@@ -161,7 +171,7 @@ impl<'j, 'a> MountJob<'j, 'a> {
         }
     }
 
-    /// An [attempt](MountJob::attempt) on the record at `path`; `None` too if there is no such record.
+    /// Runs an [attempt](MountJob::attempt) on the record at `path`. Returns `None` if the attempt fails or there is no such record.
     pub(crate) fn convert_record<T>(
         &self,
         path: &str,
@@ -173,7 +183,7 @@ impl<'j, 'a> MountJob<'j, 'a> {
         }
     }
 
-    /// An [attempt](MountJob::attempt) on each record below `prefix`, with the rest of its path. Returns whether all succeeded.
+    /// Runs an [attempt](MountJob::attempt) on each record below `prefix`. `work` gets the rest of the path and the value. Returns whether all attempts succeeded.
     pub(crate) fn convert_each(
         &self,
         prefix: &str,
@@ -188,7 +198,7 @@ impl<'j, 'a> MountJob<'j, 'a> {
         Ok(all_converted)
     }
 
-    /// In an attempt: the record at `path` shares its fate.
+    /// In an attempt: makes the record at `path` count as converted if the attempt succeeds, and as reported if it fails.
     pub(crate) fn mark_consumed(&self, path: &str) {
         self.pending
             .borrow_mut()
@@ -196,7 +206,7 @@ impl<'j, 'a> MountJob<'j, 'a> {
             .push(path.to_owned());
     }
 
-    /// In an attempt: the plaintext at `path`, which is then [used](MountJob::mark_consumed).
+    /// In an attempt: returns the plaintext at `path`, and marks the record as [consumed](MountJob::mark_consumed).
     pub(crate) fn consume_record(&self, path: &str) -> Result<Option<ZeroizingVec>, ImportError> {
         let value = self.source.get(path)?;
         if value.is_some() {
@@ -205,12 +215,12 @@ impl<'j, 'a> MountJob<'j, 'a> {
         Ok(value)
     }
 
-    /// In an attempt: sends `item` if it succeeds.
+    /// In an attempt: queues `item`, which is sent if the attempt succeeds.
     pub(crate) fn send(&self, item: ImportItem) {
         self.pending.borrow_mut().items.push(item);
     }
 
-    /// In an attempt: sends a change of the mount's data, without keeping it in memory.
+    /// In an attempt: queues a write to the mount's storage, without caching it.
     pub(crate) fn put(&self, write: StorageWrite) {
         self.send(ImportItem::Row(ImportedRow {
             mount: self.mount.target.uuid.clone(),
@@ -220,13 +230,16 @@ impl<'j, 'a> MountJob<'j, 'a> {
         }));
     }
 
-    /// In an attempt: reports a difference from the source if it succeeds.
+    /// In an attempt: queues a finding about a difference from the source, which is reported if the attempt succeeds.
     pub(crate) fn report_change(&self, subject: &str, reason: impl Into<String>) {
-        let finding = (FindingEffect::Changed, subject.to_owned(), reason.into());
-        self.pending.borrow_mut().findings.push(finding);
+        let change = BufferedChange {
+            subject: subject.to_owned(),
+            reason: reason.into(),
+        };
+        self.pending.borrow_mut().changes.push(change);
     }
 
-    /// Adds a finding about this mount.
+    /// Adds a finding about this mount, whatever the outcome of the current attempt.
     pub(crate) fn add_finding(
         &self,
         effect: FindingEffect,
@@ -237,7 +250,7 @@ impl<'j, 'a> MountJob<'j, 'a> {
             .add_finding(effect, &self.mount.target.path, subject, reason);
     }
 
-    /// Reports each record that starts with `prefix` and has not been dealt with.
+    /// Reports each record whose path starts with `prefix` and that is still pending.
     pub(crate) fn report_remaining(&self, prefix: &str, effect: FindingEffect, reason: &str) {
         for name in self.source.names(prefix) {
             let path = [prefix, name].concat();

@@ -1,4 +1,4 @@
-//! What a job has written and may read again.
+//! The in-memory storage that a job's engine reads and writes.
 
 use std::{
     collections::BTreeMap,
@@ -12,18 +12,25 @@ use strongroom_kit::{
     ZeroizingVec, feature, password,
 };
 
+/// Whether a write stays in memory, where later transactions can read it.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum WriteMode {
+    Cached,
+    #[default]
+    Uncached,
+}
+
 #[derive(Default)]
 pub(super) struct ConversionRows(Mutex<ConversionRowsState>);
 
 #[derive(Default)]
 struct ConversionRowsState {
     values: BTreeMap<String, ZeroizingVec>,
-    /// What the current attempt has replaced, in order.
+    /// The paths and previous values that the current attempt has replaced, in order.
     undo_log: Vec<(String, Option<ZeroizingVec>)>,
-    /// Writes that have not been handed to the job.
+    /// Writes that the job has not taken yet.
     unsent: Vec<StorageWrite>,
-    /// Whether writes can be read again.
-    cache_writes: bool,
+    write_mode: WriteMode,
 }
 
 impl ConversionRows {
@@ -31,19 +38,20 @@ impl ConversionRows {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Says whether the following writes stay in memory.
-    pub(super) fn set_cache_writes(&self, cache_writes: bool) {
-        self.state().cache_writes = cache_writes;
+    /// Sets whether the following writes are cached.
+    pub(super) fn set_write_mode(&self, write_mode: WriteMode) {
+        self.state().write_mode = write_mode;
     }
 
     pub(super) fn apply(&self, changes: ReadWriteSet) {
         let mut state = self.state();
+        let is_cached = state.write_mode == WriteMode::Cached;
         for write in changes.writes {
-            let previous = match write.value.as_ref().filter(|_| state.cache_writes) {
-                Some(value) => state.values.insert(write.path.clone(), value.clone()),
-                None => state.values.remove(&write.path),
+            let previous = match &write.value {
+                Some(value) if is_cached => state.values.insert(write.path.clone(), value.clone()),
+                Some(_) | None => state.values.remove(&write.path),
             };
-            if state.cache_writes || previous.is_some() {
+            if is_cached || previous.is_some() {
                 state.undo_log.push((write.path.clone(), previous));
             }
             state.unsent.push(write);
@@ -54,10 +62,14 @@ impl ConversionRows {
         std::mem::take(&mut self.state().unsent)
     }
 
+    /// Clears the undo log. If the attempt failed, rolls back its cached writes.
     pub(super) fn end_attempt(&self, succeeded: bool) {
         let mut state = self.state();
         let undo = std::mem::take(&mut state.undo_log);
-        for (path, previous) in undo.into_iter().rev().filter(|_| !succeeded) {
+        if succeeded {
+            return;
+        }
+        for (path, previous) in undo.into_iter().rev() {
             match previous {
                 Some(value) => state.values.insert(path, value),
                 None => state.values.remove(&path),
@@ -91,7 +103,7 @@ impl StorageView for ConversionRows {
         Ok(names)
     }
 
-    /// A setting may name any password policy, as it did in the source. No password is generated here.
+    /// Returns the default policy for any name, because a setting may name any password policy, as it did in the source. A conversion generates no password.
     async fn password_policy(&self, _name: &str) -> Result<Option<String>, Failure> {
         Ok(Some(password::DEFAULT_POLICY.to_owned()))
     }
@@ -100,7 +112,7 @@ impl StorageView for ConversionRows {
         feature::MAX_LEVEL
     }
 
-    /// Engines key their caches by the log index of a write, and there is none here.
+    /// Engines key their caches by the log index of a write, and a conversion has no log.
     fn may_cache_secrets(&self) -> bool {
         false
     }

@@ -1,4 +1,4 @@
-//! AppRole: `role/<name>`, and `secret_id/<HMAC of the role's name>/<HMAC of the secret ID>`.
+//! Converts the AppRole auth method: `role/<name>`, and `secret_id/<HMAC of the role's name>/<HMAC of the secret ID>`.
 
 use std::collections::{HashMap, HashSet};
 
@@ -18,7 +18,7 @@ const LOCAL_SECRET_ID_PREFIX: &str = "secret_id_local/";
 /// An imported role.
 struct ConvertedAppRole {
     target: RoleFolder,
-    /// The prefix of its secret IDs.
+    /// The source's storage prefix of its secret IDs.
     secret_id_prefix: String,
 }
 
@@ -37,6 +37,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             None => has_all_roles = false,
         }
     }
+
     if !has_all_roles {
         for prefix in [SECRET_ID_PREFIX, LOCAL_SECRET_ID_PREFIX] {
             job.report_remaining(
@@ -46,7 +47,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             );
         }
     }
-    // Indexes with their salt, and secret IDs of deleted roles.
+
+    // The indexes and their salt, and the secret IDs of deleted roles.
     job.source.mark_unneeded(&[
         "accessor/",
         "accessor_local/",
@@ -58,7 +60,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     Ok(())
 }
 
-/// The names of roles that were created with upper case, by their lower case. Old versions hashed that spelling.
+/// Returns the original names of the roles that were created with uppercase letters, by their lowercase name. Old versions hashed the original spelling.
 fn read_original_role_names(
     job: &MountJob<'_, '_>,
 ) -> Result<HashMap<String, String>, ImportError> {
@@ -86,8 +88,9 @@ fn convert_role(
     check_name(name)?;
     let mut role =
         parse_with_token_settings(job, &format!("role/{name}"), json, &["period", "policies"])?;
+
     let role_id: String = role.take("role_id")?;
-    // Logins are trimmed, so in the source none could match.
+    // The role ID of a login is trimmed, so no login could match this one in the source.
     if role_id.trim() != role_id {
         return Err(ConversionError::skipped(
             "its role ID begins or ends with white space; set another one",
@@ -99,9 +102,10 @@ fn convert_role(
         ));
     }
     role.set("role_id", role_id);
+
     let bind_secret_id: bool = role.take("bind_secret_id")?;
     role.set("bind_secret_id", bind_secret_id);
-    // Of the three generations of this field, the source prefers the second, then the first.
+    // This field has had three stored forms. The source prefers `bound_cidr_list_list`, then `bound_cidr_list`, then `secret_id_bound_cidrs`.
     role.copy_nonzero(&["secret_id_num_uses", "secret_id_bound_cidrs"]);
     let legacy_cidrs: String = role.take("bound_cidr_list")?;
     if !legacy_cidrs.is_empty() {
@@ -110,6 +114,7 @@ fn convert_role(
     }
     role.copy_nonzero(&["bound_cidr_list_list=secret_id_bound_cidrs"]);
     role.copy_durations(&["secret_id_ttl"])?;
+
     let prefix = match role.take::<String>("secret_id_prefix")?.as_str() {
         "" | SECRET_ID_PREFIX => SECRET_ID_PREFIX,
         LOCAL_SECRET_ID_PREFIX => LOCAL_SECRET_ID_PREFIX,
@@ -120,6 +125,8 @@ fn convert_role(
         }
     };
     role.set("local_secret_ids", prefix == LOCAL_SECRET_ID_PREFIX);
+
+    // The source stores the secret IDs below the HMAC of the role's name.
     let is_lower_case: bool = role.take("lower_case_role_name")?;
     let hashed_name = if is_lower_case { name } else { original_name };
     let key: Secret = role.take("hmac_key")?;
@@ -129,6 +136,7 @@ fn convert_role(
         hex::encode(hmac::sign(&signer, hashed_name.as_bytes()))
     );
     let has_secret_ids = job.source.names(&secret_id_prefix).next().is_some();
+
     let fields = role.finish()?;
     let target = job.run_in_engine_uncached(async |cx: Cx<'_>| {
         approle::role(cx, name, &fields, key, has_secret_ids).await
@@ -149,6 +157,7 @@ fn convert_secret_ids(
     } else {
         "accessor/"
     };
+
     // The source refuses a secret ID whose accessor is not in the index: its destruction was interrupted.
     let is_indexed = |accessor: &str| {
         salt.is_none_or(|salt| {
@@ -164,6 +173,7 @@ fn convert_secret_ids(
         (candidate.expires_ms == 0 || candidate.expires_ms > job.context.now_ms)
             && is_indexed(&candidate.accessor)
     };
+
     for name in job.source.names(&role.secret_id_prefix) {
         let path = format!("{}{name}", role.secret_id_prefix);
         let Some(json) = job.source.get(&path)? else {

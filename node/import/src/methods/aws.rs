@@ -1,4 +1,4 @@
-//! aws: `config/…`, `role/<name>`, the identity access list and the role tag deny list.
+//! Converts the AWS auth method: `config/…`, `role/<name>`, the identity access list and the role tag deny list.
 
 use strongroom_kit::{Cx, Secret, encoding};
 use strongroom_methods::import::{self, AwsRole, ImportedInstance};
@@ -9,12 +9,13 @@ use super::{
 };
 use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
-/// Since Vault 1.2, which upgrades all roles when it starts.
+/// The version of role records since Vault 1.2, which upgrades all roles when it starts.
 const ROLE_VERSION: u64 = 3;
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
-    // Says only that the roles were upgraded.
+    // This record says only that the roles were upgraded.
     job.source.mark_unneeded(&["config/version"]);
+
     let copy = |path: String, json: &[u8], fields: &[&str]| -> Result<(), ConversionError> {
         let mut object = JsonRecord::parse(json)?;
         object.copy(fields);
@@ -35,6 +36,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             &["disable_periodic_tidy", "safety_buffer"],
         )
     })?;
+
     let restrictions_imported = [
         convert_if_present(job, "config/client", |json| {
             convert_client_config(job, json)
@@ -67,7 +69,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 fn convert_client_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
     let mut client = JsonRecord::parse(json)?;
     drop_rotation_settings(job, "config/client", &mut client);
-    // It has no effect without `identity_token_audience`, which is refused.
+    // `role_arn` has no effect without `identity_token_audience`, which is refused.
     client.ignore(&["role_arn"]);
     // The source's AWS SDK adds a missing scheme.
     for field in ["endpoint", "iam_endpoint"] {
@@ -78,6 +80,7 @@ fn convert_client_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), Conv
             client.set(field, format!("https://{url}"));
         }
     }
+
     client.copy(&["max_retries"]);
     client.copy_nonzero(&[
         "access_key",
@@ -130,10 +133,8 @@ fn convert_denied_tag(
         encoding::base64(name).map_err(|_| ConversionError::skipped("its name is not base64"))?;
     let tag = String::from_utf8_lossy(&tag).into_owned();
     let mut entry = JsonRecord::parse(json)?;
-    let (created_ms, expires_ms) = (
-        entry.take_unix_ms("creation_time")?,
-        entry.take_unix_ms("expiration_time")?,
-    );
+    let created_ms = entry.take_unix_ms("creation_time")?;
+    let expires_ms = entry.take_unix_ms("expiration_time")?;
     entry.finish()?;
     job.run_in_engine_uncached(async |cx: Cx<'_>| {
         import::aws_denied_tag(cx, tag, created_ms, expires_ms)
@@ -146,9 +147,11 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
         parse_with_token_settings(job, &format!("role/{name}"), json, &deprecated_fields)?;
     if role.take::<u64>("version")? != ROLE_VERSION {
         return Err(ConversionError::skipped(
-            "its format is not known; read the role in the source, which upgrades it, and take a new snapshot",
+            "its format is not known; read the role in the source, which upgrades it, and take a \
+             new snapshot",
         ));
     }
+
     let resolve_unique_ids: bool = role.take("resolve_aws_unique_ids")?;
     let ids: Vec<String> = role.take("bound_iam_principal_id_list")?;
     let imported = AwsRole {
@@ -156,6 +159,7 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
         principal_ids: resolve_unique_ids.then_some(ids),
         tag_key: role.take("hmac_key")?,
     };
+
     role.copy_nonzero(&[
         "allow_instance_migration",
         "auth_type",
@@ -173,6 +177,7 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
         "inferred_entity_type",
         "role_tag",
     ]);
+
     let fields = role.finish()?;
     job.run_in_engine_uncached(async |cx: Cx<'_>| {
         import::aws_role(cx, name, &fields, imported).await

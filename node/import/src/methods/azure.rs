@@ -1,4 +1,4 @@
-//! azure: `config` and `role/<name>`. Without `config` no role admits a login.
+//! Converts the Azure auth method: `config` and `role/<name>`. Without `config`, every login fails.
 
 use super::{
     convert_each_lowercase_name, report_warnings,
@@ -40,11 +40,21 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
         .peek("new_client_secret")
         .is_some_and(|new_secret| !is_zero(new_secret))
     {
-        job.report_change("config", "a rotation of client_secret was in progress, and the new secret is used; remove the old one in Entra ID");
+        job.report_change(
+            "config",
+            "a rotation of client_secret was in progress, and the new secret is used; remove the \
+             old one in Entra ID",
+        );
     }
     if config.peek("client_secret").is_none_or(is_zero) {
-        job.report_change("config", "without client_secret, bounds are checked against the client's token only; set use_server_credentials to ask Azure Resource Manager with the server's identity, as the source did");
+        job.report_change(
+            "config",
+            "without client_secret, bounds are checked against the client's token only; set \
+             use_server_credentials to ask Azure Resource Manager with the server's identity, as \
+             the source did",
+        );
     }
+
     config.copy_nonzero(&[
         "client_id",
         "client_secret",
@@ -53,7 +63,7 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
         "resource",
         "tenant_id",
     ]);
-    // A rotation here asks Entra ID which secrets there are.
+    // A rotation in Strongroom queries Entra ID for the existing secrets, so it needs none of these.
     config.ignore(&[
         "client_secret_key_id",
         "new_client_secret_created",

@@ -1,4 +1,4 @@
-//! cert: `config`, `crls/<name>` and `cert/<name>`.
+//! Converts the TLS certificate auth method: `config`, `crls/<name>` and `cert/<name>`.
 
 use std::collections::BTreeMap;
 
@@ -81,6 +81,7 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
     ]);
     role.copy(&["OcspMaxRetries=ocsp_max_retries"]);
     role.copy_durations(&["OcspThisUpdateMaxAge=ocsp_this_update_max_age"])?;
+
     let response = job.write_endpoint_uncached(&format!("certs/{name}"), &role.finish()?)?;
     report_warnings(job, &subject, &response);
     Ok(())

@@ -1,4 +1,4 @@
-//! gcp: `config` and `role/<name>`.
+//! Converts the GCP auth method: `config` and `role/<name>`.
 
 use std::collections::BTreeMap;
 
@@ -26,17 +26,19 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionError> {
     let mut config = JsonRecord::parse(json)?;
     drop_rotation_settings(job, "config", &mut config);
-    // It has no effect in the source either.
+    // This field has no effect in the source either.
     config.ignore(&["google_certs_endpoint"]);
     config.copy_nonzero(&["gce_alias", "iam_alias"]);
     copy_metadata_choice(&mut config, "gce")?;
     copy_metadata_choice(&mut config, "iam")?;
+
     if let Some(mut key) = config.take_optional::<Map<String, Value>>("credentials")? {
-        // The source keeps only some fields of the key file.
+        // The source stores only some fields of the key file.
         key.entry("type").or_insert("service_account".into());
         let key = RequestFields::from(key);
         config.set("credentials", serde_json::to_string(&*key)?);
     }
+
     let mut endpoints = Map::new();
     for service in ["api", "compute", "crm", "iam"] {
         let url: String = config.take(&format!("{service}_custom_endpoint"))?;
@@ -62,6 +64,7 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
     if role.peek("role_type").and_then(Value::as_str) == Some("iam") {
         copy_flag(&mut role, "allow_gce_inference", false)?;
     }
+
     // Old versions stored one value, which applies unless the list is set.
     for (legacy_field, field) in [
         ("bound_instance_group", "bound_instance_groups"),
@@ -75,6 +78,7 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
         }
         role.copy_nonzero(&[field]);
     }
+
     role.copy_nonzero(&[
         "add_group_aliases",
         "allow_gce_inference",
@@ -87,6 +91,7 @@ fn convert_role(job: &MountJob<'_, '_>, name: &str, json: &[u8]) -> Result<(), C
         let labels = labels.iter().map(|(key, value)| format!("{key}:{value}"));
         role.set("bound_labels", labels.collect::<Vec<_>>());
     }
+
     let fields = role.finish()?;
     let response = job.run_in_engine_uncached(async |cx: Cx<'_>| {
         import::gcp_role(cx, name, &fields, role_id).await

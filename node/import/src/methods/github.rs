@@ -1,4 +1,4 @@
-//! github: `config`, and `struct/map/{teams,users}/<name>`. Without `config` no login succeeds.
+//! Converts the GitHub auth method: `config`, and `struct/map/{teams,users}/<name>`. Without `config`, every login fails.
 
 use strongroom_kit::{Cx, case::Case as _};
 use strongroom_methods::import;
@@ -25,7 +25,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
                     .map(drop)
             })?;
     }
-    // A missing mapping may have had a policy that denies.
+
+    // A mapping that was not imported may have had a policy that denies access.
     if !has_mappings {
         report_as_disabled(job, "config");
         return Ok(());

@@ -1,4 +1,4 @@
-//! jwt and oidc: `config` and `role/<name>`. Without `config` no role admits a login.
+//! Converts the JWT and OIDC auth methods: `config` and `role/<name>`. Without `config`, every login fails.
 
 use serde_json::Value;
 use strongroom_kit::Cx;
@@ -64,13 +64,18 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
 
 fn convert_role(job: &MountJob<'_, '_>, path: &str, json: &[u8]) -> Result<(), ConversionError> {
     let mut role = parse_with_token_settings(job, path, json, DEPRECATED_TOKEN_FIELDS)?;
-    // Roles that are older than OIDC logins have no type.
+    // Roles that predate OIDC logins have no type.
     role.set("role_type", "jwt");
     if role.peek("callback_mode").and_then(Value::as_str) == Some("direct") {
         role.ignore(&["callback_mode"]);
-        job.report_change(path, "callback_mode direct is not supported and becomes client; add the client's address to allowed_redirect_uris");
+        job.report_change(
+            path,
+            "callback_mode direct is not supported and becomes client; add the client's address \
+             to allowed_redirect_uris",
+        );
     }
-    // The provider's interval applies, and only the mode `direct` asks for confirmation.
+
+    // The provider's polling interval applies, and only the callback mode `direct` asks for confirmation.
     role.ignore(&["oidc_disable_confirmation", "poll_interval"]);
     role.copy_nonzero(&[
         "allowed_redirect_uris",
@@ -89,6 +94,8 @@ fn convert_role(job: &MountJob<'_, '_>, path: &str, json: &[u8]) -> Result<(), C
         "verbose_oidc_logging",
     ]);
     role.copy_durations(&["max_age"])?;
+
+    // A leeway can be negative, so its sign is preserved.
     for field in [
         "clock_skew_leeway",
         "expiration_leeway",

@@ -1,4 +1,4 @@
-//! kubernetes: `config` and `role/<name>`. Without `config` no role admits a login.
+//! Converts the Kubernetes auth method: `config` and `role/<name>`. Without `config`, every login fails.
 
 use serde_json::Value;
 use strongroom_kit::Cx;
@@ -50,14 +50,17 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
         "use_annotations_as_alias_metadata",
     ]);
     let fields = config.finish()?;
+
     let is_set = |name: &str| fields.contains_key(name);
     let uses_pod_credentials = fields.get("disable_local_ca_jwt") != Some(&Value::Bool(true))
         && !(is_set("kubernetes_ca_cert") && is_set("token_reviewer_jwt"));
     if uses_pod_credentials {
         let reason = if job.namespace.path.is_empty() {
-            "it uses the CA certificate or token of the server's own pod, if there is one; run Strongroom with the same service account"
+            "it uses the CA certificate or token of the server's own pod, if there is one; run \
+             Strongroom with the same service account"
         } else {
-            "a namespace cannot use the token of the server's own pod; set token_reviewer_jwt, or the client's token is used"
+            "a namespace cannot use the token of the server's own pod; set token_reviewer_jwt, or \
+             the client's token is used"
         };
         job.report_change("config", reason);
     }

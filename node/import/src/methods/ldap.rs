@@ -1,4 +1,4 @@
-//! ldap: `config`, `group/<name>` and `user/<name>`.
+//! Converts the LDAP auth method: `config`, `group/<name>` and `user/<name>`.
 
 use serde_json::Value;
 use strongroom_kit::Cx;
@@ -13,7 +13,7 @@ use crate::{
     source::json_record::JsonRecord,
 };
 
-/// A name that never resolves (RFC 6761). The default would be a directory on the server's own machine.
+/// A URL that never resolves (RFC 6761). The default URL would reach a directory on the server's own host.
 const UNRESOLVABLE_URL: &str = "ldaps://not-imported.invalid";
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
@@ -30,7 +30,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         user.finish()?;
         job.run_in_engine_uncached(async |cx: Cx<'_>| import::ldap_user(cx, name, groups, policies))
     })?;
-    // A missing mapping may have had a policy that denies.
+
+    // A mapping that was not imported may have had a policy that denies access.
     if !(has_groups && has_users) {
         report_as_disabled(job, "config");
     } else if convert_if_present(job, "config", |json| convert_config(job, json))? {
@@ -42,6 +43,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             "every login fails until you write the configuration",
         );
     }
+
+    // The configuration is not imported. Store a placeholder with which every login fails.
     job.attempt("config", || {
         let mut placeholder_config = JsonRecord::default();
         placeholder_config.set("url", UNRESOLVABLE_URL);
@@ -62,6 +65,7 @@ fn convert_config(job: &MountJob<'_, '_>, json: &[u8]) -> Result<(), ConversionE
             "the schema racf is not supported; logins work, but do not call config/rotate-root",
         );
     }
+
     config.copy(&["deny_null_bind", "groupattr", "groupfilter", "url"]);
     config.copy_nonzero(&[
         "ClientTLSCert=client_tls_cert",

@@ -1,6 +1,6 @@
-//! Auth methods.
+//! Dispatches an auth method's mount to the converter for its type.
 //!
-//! Invariant: if a record that restricts the logins of a whole mount is not imported, neither are the records that admit them.
+//! Invariant: if a record that restricts the logins of a whole mount is not imported, neither are the records that allow logins.
 
 mod approle;
 mod aws;
@@ -43,7 +43,7 @@ pub(crate) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     }
 }
 
-/// Converts the record at `path`. Returns whether that succeeded or there is none.
+/// Converts the record at `path`. Returns true if that succeeds or there is no such record.
 fn convert_if_present(
     job: &MountJob<'_, '_>,
     path: &str,
@@ -52,7 +52,7 @@ fn convert_if_present(
     Ok(job.convert_record(path, work)?.is_some() || !job.source.contains(path))
 }
 
-/// As [`MountJob::convert_each`], for objects that both servers look up in lower case.
+/// Like [`MountJob::convert_each`], for objects that both the source and Strongroom look up by their lowercase name.
 fn convert_each_lowercase_name(
     job: &MountJob<'_, '_>,
     prefix: &str,
@@ -64,7 +64,7 @@ fn convert_each_lowercase_name(
     })
 }
 
-/// A name in upper case would replace another object, and one with a slash would reach another endpoint.
+/// Rejects a name with uppercase letters, which would replace another object, and one with a slash, which would reach another endpoint.
 fn check_name(name: &str) -> Result<(), ConversionError> {
     if name.contains('/') || name.contains(char::is_uppercase) {
         return Err(ConversionError::skipped(
@@ -74,13 +74,14 @@ fn check_name(name: &str) -> Result<(), ConversionError> {
     Ok(())
 }
 
-/// Leaves out the records below `prefix`, because a restriction on them is missing.
+/// Leaves out the records below `prefix`, because a record that restricts them was not imported.
 fn report_as_disabled(job: &MountJob<'_, '_>, prefix: &str) {
-    let reason = "it is left out, because a record of this mount that restricts logins was not imported; correct that record in the source and repeat the import";
+    let reason = "it is left out, because a record of this mount that restricts logins was not \
+                  imported; correct that record in the source and repeat the import";
     job.report_remaining(prefix, FindingEffect::Disabled, reason);
 }
 
-/// Reports the warnings about a role that say that logins fail.
+/// Reports those of the endpoint's warnings about a role that say that logins fail.
 fn report_warnings(job: &MountJob<'_, '_>, subject: &str, response: &Response) {
     for warning in &response.warnings {
         if warning.contains("rejects every login") {

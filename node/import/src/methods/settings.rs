@@ -1,4 +1,4 @@
-//! Fields that several auth methods have.
+//! Converts the fields that several auth methods share.
 
 use serde_json::{Map, Value};
 
@@ -12,7 +12,7 @@ const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// Parses a record and moves its `token_*` fields to the request.
 ///
-/// `twins` are their deprecated names, as in [`JsonRecord`]. A twin applies if its `token_*` field is not set, and is returned by reads.
+/// `deprecated_fields` are the deprecated equivalents of these fields, in the notation of [`JsonRecord`]. A deprecated field applies if its `token_*` field is not set, and reads return it.
 pub(super) fn parse_with_token_settings(
     job: &MountJob<'_, '_>,
     subject: &str,
@@ -38,7 +38,8 @@ pub(super) fn parse_with_token_settings(
             used_deprecated_fields.push(field);
         }
     }
-    // The source caps both at login. Here the endpoints refuse them.
+
+    // The source caps `token_ttl` and `token_period` at login. Strongroom's endpoints refuse values above the cap, so lower them here.
     let max_ttl = stored.get("token_max_ttl").and_then(Value::as_u64);
     let mut limits = vec![("token_ttl", max_ttl.unwrap_or(0), "token_max_ttl")];
     let mount = &job.mount.target;
@@ -58,6 +59,7 @@ pub(super) fn parse_with_token_settings(
             );
         }
     }
+
     let mut object = JsonRecord::from(stored);
     for field in used_deprecated_fields {
         let entry = format!("token_{field}={field}");
@@ -80,7 +82,11 @@ pub(super) fn drop_rotation_settings(
     let schedule = ["rotation_period", "rotation_policy", "rotation_schedule"];
     let mut values = schedule.iter().filter_map(|name| config.peek(name));
     if values.any(|value| !is_zero(value)) {
-        job.report_change(subject, "the mount's credentials are not rotated automatically; schedule their rotation yourself");
+        job.report_change(
+            subject,
+            "the mount's credentials are not rotated automatically; schedule their rotation \
+             yourself",
+        );
     }
     config.ignore(&schedule);
     // `identity_token_ttl` means nothing without an audience, which is refused.
@@ -91,7 +97,7 @@ pub(super) fn drop_rotation_settings(
     ]);
 }
 
-/// Moves the choice of alias metadata of `aws` and `gcp` to the request. `null` is the default, and an empty list is none.
+/// Moves the selection of alias metadata fields of `aws` and `gcp` to the request. `null` selects the default fields, and an empty list selects none.
 pub(super) fn copy_metadata_choice(
     config: &mut JsonRecord,
     kind: &str,
@@ -103,7 +109,7 @@ pub(super) fn copy_metadata_choice(
     handler.finish().map(drop)
 }
 
-/// Moves a flag to the request. If old versions did not store it, it is `absent`.
+/// Moves a flag to the request. `default` is its value in the records of old versions, which did not store it.
 pub(super) fn copy_flag(
     object: &mut JsonRecord,
     entry: &str,

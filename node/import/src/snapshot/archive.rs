@@ -1,4 +1,4 @@
-//! The container: gzip around a tar of `meta.json`, `state.bin`, `SHA256SUMS` and `SHA256SUMS.sealed`.
+//! Reads the snapshot's container: a gzipped tar of `meta.json`, `state.bin`, `SHA256SUMS` and `SHA256SUMS.sealed`.
 
 use std::io::{self, BufRead as _, BufReader, Read};
 
@@ -16,19 +16,19 @@ pub(super) const META_FILE: &str = "meta.json";
 pub(super) const STATE_FILE: &str = "state.bin";
 pub(super) const CHECKSUMS_FILE: &str = "SHA256SUMS";
 pub(super) const SEALED_CHECKSUMS_FILE: &str = "SHA256SUMS.sealed";
-/// What Vault and OpenBao call every snapshot. Consul and Nomad use the same container with other IDs.
+/// The ID that Vault and OpenBao give every snapshot. Consul and Nomad use the same container with other IDs.
 const SNAPSHOT_ID: &str = "bolt-snapshot";
 /// The first byte of a gzip file.
 const GZIP_MAGIC_BYTE: u8 = 0x1f;
-/// Bytes of a member other than `state.bin`.
+/// The maximum size of a member other than `state.bin`.
 const MAX_METADATA_BYTES: u64 = 1 << 20;
 const READ_BUFFER_BYTES: usize = 256 << 10;
 
-/// A file whose checksums match.
+/// A snapshot file whose members match its unsealed checksums.
 pub(super) struct SourceArchive {
     pub(super) state: SpooledState,
     pub(super) sealed_checksums: Vec<u8>,
-    /// Of the whole file.
+    /// The SHA-256 of the whole file, in hexadecimal.
     pub(super) sha256: String,
     /// The lines that `SHA256SUMS` must have.
     checksum_lines: [String; 2],
@@ -43,7 +43,7 @@ impl SourceArchive {
     }
 }
 
-/// Hashes and counts what is read through it.
+/// Hashes the bytes that are read through it, and reports their running total to `progress`.
 struct ProgressHashReader<'p, R> {
     inner: R,
     hash: Context,
@@ -85,10 +85,11 @@ pub(super) fn read(
     if file.fill_buf().map_err(from_read_error)?.first() != Some(&GZIP_MAGIC_BYTE) {
         return Err(not_a_snapshot("it is not a gzip file"));
     }
+
     let mut tar = MultiGzDecoder::new(file);
     let archive = read_members(&mut tar);
     if !matches!(archive, Err(ImportError::Io(_))) {
-        // Verifies the gzip trailer. Damage explains any other error, so it is reported first.
+        // Reading to the end verifies the gzip trailer. Corruption would explain any other error, so it is reported first.
         let is_padding = is_only_zeros(&mut tar).map_err(from_read_error)?;
         if archive.is_ok() && !is_padding {
             return Err(damaged_snapshot(
@@ -96,15 +97,17 @@ pub(super) fn read(
             ));
         }
     }
+
     Ok(SourceArchive {
         sha256: tar.into_inner().into_inner().finish(),
         ..archive?
     })
 }
 
-/// Reads `rest` to its end.
+/// Reads `rest` to its end, and returns whether all its bytes are zero.
 fn is_only_zeros(rest: &mut dyn Read) -> io::Result<bool> {
-    let (mut rest, mut is_zero) = (BufReader::new(rest), true);
+    let mut rest = BufReader::new(rest);
+    let mut is_zero = true;
     loop {
         let bytes = rest.fill_buf()?;
         let len = bytes.len();
@@ -118,7 +121,7 @@ fn is_only_zeros(rest: &mut dyn Read) -> io::Result<bool> {
 
 fn read_members(tar: &mut dyn Read) -> Result<SourceArchive, ImportError> {
     let mut tar = tar::Archive::new(tar);
-    // Raw, because extension headers would be read into memory whatever their size.
+    // Raw mode, because the tar crate would otherwise read extension headers of any size into memory.
     let mut members = tar.entries().map_err(from_read_error)?.raw(true);
 
     let first = members.next().and_then(Result::ok);
@@ -138,12 +141,14 @@ fn read_members(tar: &mut dyn Read) -> Result<SourceArchive, ImportError> {
         }
         Some(_) | None => Err(damaged_snapshot(&format!("{name} is missing"))),
     };
+
     let mut no_progress = |_: u64| {};
     let mut records = ProgressHashReader::new(next_member(STATE_FILE)?, &mut no_progress);
     let state = state::read(&mut BufReader::with_capacity(
         READ_BUFFER_BYTES,
         &mut records,
     ))?;
+
     let checksum_lines = [
         format!("{}  {META_FILE}", hex::encode(digest(&SHA256, &meta))),
         format!("{}  {STATE_FILE}", records.finish()),
@@ -155,6 +160,7 @@ fn read_members(tar: &mut dyn Read) -> Result<SourceArchive, ImportError> {
         sha256: String::new(),
         checksum_lines,
     };
+
     if !archive.matches_checksums(&stored_checksums) {
         return Err(damaged_snapshot("its contents do not match SHA256SUMS"));
     }
@@ -193,8 +199,8 @@ fn require_supported_meta(meta: &[u8]) -> Result<(), ImportError> {
     }
     if meta.get("ID").and_then(Value::as_str) != Some(SNAPSHOT_ID) {
         return Err(not_a_snapshot(
-            "it looks like a Consul or Nomad snapshot. Move Consul storage to Raft with `vault operator migrate`, then run \
-             `vault operator raft snapshot save`",
+            "it looks like a Consul or Nomad snapshot. Move Consul storage to Raft with `vault \
+             operator migrate`, then run `vault operator raft snapshot save`",
         ));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The source's barrier. A value is its key's term (4 bytes), a version (1), a nonce (12), and AES-256-GCM ciphertext with its tag.
+//! Decrypts the values of the source's barrier. A value consists of its key term (4 bytes), a version (1), a nonce (12), and AES-256-GCM ciphertext with its tag.
 
 use std::collections::HashMap;
 
@@ -15,7 +15,7 @@ use crate::{
 pub(super) const KEYRING_PATH: &str = "core/keyring";
 /// The parts of a large write that was not committed: it was in progress, or a leader change interrupted it.
 const RAFT_CHUNKS_PREFIX: &str = "raftchunking/";
-/// Bytes.
+/// The length of an AES-GCM nonce, in bytes.
 pub(super) const NONCE_LEN: usize = 12;
 
 /// An AES-256-GCM key. AWS-LC wipes it on drop.
@@ -48,7 +48,7 @@ pub(super) fn is_encrypted(value: &[u8]) -> bool {
     value.first() == Some(&0)
 }
 
-/// Borrows from the plaintext, so that no copy of a key outlives it.
+/// The source's keyring. It borrows from the plaintext, so that no copy of a key outlives that buffer.
 #[derive(Deserialize)]
 struct SourceKeyring<'a> {
     #[serde(rename = "Keys", borrow)]
@@ -70,7 +70,7 @@ pub(super) struct SourceBarrier {
 }
 
 impl SourceBarrier {
-    /// `keyring` is the stored value of [`KEYRING_PATH`].
+    /// Decrypts the keyring with `root_key`. `keyring` is the stored value of [`KEYRING_PATH`].
     pub(super) fn new(
         root_key: &[u8],
         keyring: Vec<u8>,
@@ -104,6 +104,7 @@ impl SourceBarrier {
         let parts = parts.filter(|_| is_encrypted(value));
         let (term, version, (nonce, ciphertext)) =
             parts.ok_or_else(|| decryption_error("its format is not known"))?;
+
         let aad = match version {
             1 => "",
             2 => path,
@@ -113,6 +114,7 @@ impl SourceBarrier {
                 )));
             }
         };
+
         let key = match path {
             KEYRING_PATH => Some(&self.root_key),
             _ => self.keys_by_term.get(&term),
@@ -128,12 +130,12 @@ impl SourceBarrier {
 impl SourceValueReader for SourceBarrier {
     fn read(&self, path: &str, location: SpoolLocation) -> Result<ZeroizingVec, ImportError> {
         let value = self.spool.read(location)?;
-        // What a sealed server needs is outside the barrier: seal configuration, locks, the cluster's name, backups of shares.
+        // Records that a sealed server needs are outside the barrier: seal configuration, locks, the cluster's name, backups of shares.
         let may_be_unencrypted = path.starts_with("core/") || path.starts_with(RAFT_CHUNKS_PREFIX);
         if may_be_unencrypted && !is_encrypted(&value) {
             return Ok(ZeroizingVec::new(value));
         }
-        // So is a copy of the UI's headers.
+        // A copy of the UI's headers is also outside the barrier.
         if path == "sys/uiconfig_plaintext" {
             return Ok(ZeroizingVec::new(value));
         }

@@ -21,10 +21,10 @@ use super::{
 };
 use crate::{ImportError, SourceSnapshot};
 
-/// Returns valid inputs; checks one input, and returns whether the parser accepted it.
+/// A function that returns valid inputs, and one that checks an input and returns whether the parser accepted it.
 pub type SnapshotFuzzTarget = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
 
-/// The file, its tar, `meta.json` and `state.bin`.
+/// The targets for the whole file, its tar, `meta.json` and `state.bin`, in this order.
 pub const PARSERS: &[SnapshotFuzzTarget] = &[
     (|| vec![build_snapshot_file(&sample_records())], is_accepted),
     (
@@ -58,7 +58,7 @@ pub(super) const VALID_META: &[u8] = br#"{"Version":1,"ID":"bolt-snapshot"}"#;
 pub(super) const SEAL_KEY: [u8; 32] = [7; 32];
 const ROOT_KEY: [u8; 32] = [8; 32];
 
-/// Whatever opens can be read to its end.
+/// Returns whether `file` opens. If it does, asserts that every record can be read.
 fn is_accepted(file: &[u8]) -> bool {
     let Ok(source) = open(file) else { return false };
     let folder = source.folder("");
@@ -72,13 +72,11 @@ pub(super) fn open(mut file: &[u8]) -> Result<SourceSnapshot, ImportError> {
     EncryptedSourceSnapshot::read(&mut file, &mut |_| {})?.open(&SourceSealKey::Shamir(&SEAL_KEY))
 }
 
-/// The nonce, the ciphertext and the tag.
+/// Returns the nonce, the ciphertext and the tag, concatenated.
 fn encrypt(key: &[u8], aad: &str, plaintext: &[u8]) -> Vec<u8> {
     let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).unwrap());
-    let (nonce, mut buffer) = (
-        Nonce::assume_unique_for_key([1; NONCE_LEN]),
-        plaintext.to_vec(),
-    );
+    let nonce = Nonce::assume_unique_for_key([1; NONCE_LEN]);
+    let mut buffer = plaintext.to_vec();
     key.seal_in_place_append_tag(nonce, Aad::from(aad.as_bytes()), &mut buffer)
         .unwrap();
     [vec![1; NONCE_LEN], buffer].concat()
@@ -92,7 +90,7 @@ fn encrypt_blob(plaintext: &[u8]) -> Vec<u8> {
     blob.encode_to_vec()
 }
 
-/// Adds a barrier value. The key of a term is that byte, repeated.
+/// Adds a barrier value. The key of a term is the term's number, repeated 32 times.
 pub(super) fn put_barrier_value(
     records: &mut FuzzSnapshotRecords,
     path: &str,
@@ -110,7 +108,7 @@ pub(super) fn put_barrier_value(
     records.insert(path.to_owned(), value);
 }
 
-/// A Vault with a Shamir seal and two key terms.
+/// Returns the records of a Vault server with a Shamir seal and two key terms.
 pub(super) fn sample_records() -> FuzzSnapshotRecords {
     let config = br#"{"type":"shamir","secret_threshold":2}"#;
     let stored_keys = json!([BASE64.encode(ROOT_KEY)]).to_string();
@@ -141,7 +139,8 @@ pub(super) fn encode_state(records: &FuzzSnapshotRecords) -> Vec<u8> {
 pub(super) fn build_members(meta: &[u8], state: &[u8]) -> FuzzTarMembers {
     let line =
         |name: &str, data: &[u8]| format!("{}  {name}\n", hex::encode(digest(&SHA256, data)));
-    let (meta_line, state_line) = (line(META_FILE, meta), line(STATE_FILE, state));
+    let meta_line = line(META_FILE, meta);
+    let state_line = line(STATE_FILE, state);
     [
         (META_FILE, meta.to_vec()),
         (STATE_FILE, state.to_vec()),

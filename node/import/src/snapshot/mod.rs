@@ -1,4 +1,4 @@
-//! Reads a snapshot file and opens it.
+//! Reads a snapshot file, authenticates it and decrypts it.
 //!
 //! In: the file, then the [`SourceSealKey`] of its [`SourceSeal`]. Out: a [`SourceSnapshot`].
 //!
@@ -6,7 +6,7 @@
 //! - The file is read once, and its checksums are verified before a key is needed.
 //! - No record is decrypted before the seal has authenticated the checksums.
 //! - Every record of a [`SourceSnapshot`] has been decrypted once, so reading it does not fail later.
-//! - Only what the file itself contains is written to disk.
+//! - Only bytes that the file itself contains are written to disk, never decrypted values.
 
 mod archive;
 mod barrier;
@@ -40,7 +40,7 @@ use crate::{
     source::{SourceRecord, SourceValueReader as _},
 };
 
-/// How many paths an error names.
+/// The maximum number of paths that an error lists.
 const MAX_PATHS_IN_ERROR: usize = 5;
 
 /// A snapshot that is complete and still encrypted.
@@ -48,7 +48,7 @@ pub struct EncryptedSourceSnapshot {
     archive: SourceArchive,
     seal: SourceSeal,
     sealed_checksums: SealBlobProto,
-    /// A Shamir seal from before Vault 1.3 has none: its shares combine to the root key.
+    /// The encrypted root key. A Shamir seal from before Vault 1.3 has none: its shares combine to the root key.
     stored_keys: Option<SealBlobProto>,
 }
 
@@ -75,7 +75,7 @@ impl EncryptedSourceSnapshot {
         })
     }
 
-    /// The seal that protects it.
+    /// The seal that protects the snapshot.
     #[must_use]
     pub fn seal(&self) -> SourceSeal {
         self.seal
@@ -95,24 +95,27 @@ impl EncryptedSourceSnapshot {
             .get(KEYRING_PATH)?
             .ok_or_else(|| missing_record(KEYRING_PATH))?;
         let barrier = SourceBarrier::new(&root_key, keyring, state.spool)?;
+
         let mut entries = state.entries;
         let total_entries = entries.len();
         let mut findings = namespaces::remove_sealed(&mut entries, &barrier)?;
-        // First, because another version is the likely cause of records that do not open.
+        // Identify the version first, because an unsupported one is the likely cause of records that do not decrypt.
         let version = version::identify(&entries, &barrier)?;
         require_readable(&entries, &barrier)?;
         findings.extend(version.finding);
+
         let unreadable_count = (total_entries - entries.len()) as u64;
         let records = entries.into_iter();
         let records = records.map(|entry| SourceRecord::new(entry.path, entry.location));
-        let (records, values) = (records.collect(), Box::new(barrier));
+        let records = records.collect();
+        let values = Box::new(barrier);
         let mut source = SourceSnapshot::new(version.product, version.number, records, values);
         source.findings = findings;
         source.unreadable_count = unreadable_count;
         Ok(source)
     }
 
-    /// Returns the root key, if the seal vouches for the checksums.
+    /// Verifies the archive against the checksums that the seal encrypted, and returns the root key.
     fn authenticate(&self, key: &SourceSealKey<'_>) -> Result<ZeroizingVec, ImportError> {
         let wrong_key = || ImportError::WrongKey(key.mismatch_message().to_owned());
         let root_key = match (&self.stored_keys, key) {
@@ -127,8 +130,8 @@ impl EncryptedSourceSnapshot {
             )),
             None if self.stored_keys.is_none() => Err(wrong_key()),
             None => Err(ImportError::Damaged(
-                "the seal decrypts the root key but not SHA256SUMS.sealed: the snapshot was altered, or was taken during a rekey or a \
-                 seal migration; take a new snapshot"
+                "the seal decrypts the root key but not SHA256SUMS.sealed: the snapshot was \
+                 altered, or was taken during a rekey or a seal migration; take a new snapshot"
                     .to_owned(),
             )),
         }
@@ -149,11 +152,14 @@ fn missing_record(path: &str) -> ImportError {
     ))
 }
 
-/// The number of `entries` and their first paths, for an error; `None` if there are none.
+/// Formats the number of `entries` and their first paths for an error. Returns `None` if there are none.
 fn summarize_paths<'e>(
     entries: impl Iterator<Item = &'e SpoolIndexEntry> + Clone,
 ) -> Option<String> {
     let count = entries.clone().count();
+    if count == 0 {
+        return None;
+    }
     let first_paths = entries.take(MAX_PATHS_IN_ERROR);
     let first_paths: Vec<_> = first_paths
         .map(|entry| format!("{:?}", entry.path))
@@ -163,5 +169,8 @@ fn summarize_paths<'e>(
     } else {
         ""
     };
-    (count > 0).then(|| format!("{count} in all: {}{ellipsis}", first_paths.join(", ")))
+    Some(format!(
+        "{count} in all: {}{ellipsis}",
+        first_paths.join(", ")
+    ))
 }

@@ -1,4 +1,4 @@
-//! OpenBao's namespaces with their own seal. The server's keys open neither their records nor those of their child namespaces.
+//! Removes OpenBao namespaces that have their own seal. The server's keys decrypt neither their records nor those of their child namespaces.
 
 use std::collections::{HashMap, HashSet};
 
@@ -10,7 +10,9 @@ use super::{
 };
 use crate::{FindingEffect, ImportError, ImportFinding, source::SourceValueReader as _};
 
-const OWN_SEAL_REASON: &str = "the namespace has its own seal, so it and its child namespaces cannot be read: copy them with `strongroom migrate`";
+const OWN_SEAL_REASON: &str = "\
+    the namespace has its own seal, so it and its child namespaces cannot be read: copy them \
+    with `strongroom migrate`";
 
 #[derive(Deserialize)]
 struct SourceNamespaceDeclaration {
@@ -28,7 +30,7 @@ fn declared_namespace_uuid(path: &str) -> Option<&str> {
     local_path.strip_prefix("core/namespaces/")
 }
 
-/// Removes these namespaces from `entries`, and reports the outermost ones.
+/// Removes the namespaces that have their own seal, and their descendants, from `entries`. Returns a finding for each outermost one.
 pub(super) fn remove_sealed(
     entries: &mut Vec<SpoolIndexEntry>,
     barrier: &SourceBarrier,
@@ -39,6 +41,7 @@ pub(super) fn remove_sealed(
     };
     let is_declaration =
         |path: &str| declared_namespace_uuid(path).is_some_and(|uuid| sealed_uuids.contains(uuid));
+
     let mut findings = Vec::new();
     for SpoolIndexEntry { path, location, .. } in entries.iter() {
         if is_declaration(path) && !is_inside(path) {
@@ -54,6 +57,7 @@ pub(super) fn remove_sealed(
             });
         }
     }
+
     entries.retain(|entry| !is_inside(&entry.path) && !is_declaration(&entry.path));
     Ok(findings)
 }

@@ -15,25 +15,25 @@ use crate::ImportError;
 pub(super) const SEAL_CONFIG_PATH: &str = "core/seal-config";
 pub(super) const STORED_KEYS_PATH: &str = "core/hsm/barrier-unseal-keys";
 const RECOVERY_KEY_PATH: &str = "core/recovery-key";
-/// The auto-unseal types that can be opened.
+/// The auto-unseal types that the import supports.
 const AUTO_UNSEAL_TYPES: [&str; 5] = ["transit", "static", "awskms", "gcpckms", "azurekeyvault"];
 
-/// What protects a snapshot.
+/// The seal that protects a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SourceSeal {
     /// Unseal key shares.
     Shamir {
-        /// How many it takes.
+        /// The number of shares that are required.
         threshold: u8,
     },
     /// Auto-unseal, with the label of its `seal` stanza.
     Auto(&'static str),
 }
 
-/// Has a cloud's key service decrypt a data key, given the recorded key ID and the wrapped key.
+/// Decrypts a data key with a cloud's key management service, given the recorded key ID and the wrapped key.
 type UnwrapDataKeyFn<'a> = dyn Fn(&str, &[u8]) -> Result<ZeroizingVec, String> + 'a;
 
-/// What opens a [`SourceSeal`]. The errors of its functions are shown to the operator.
+/// The key of a [`SourceSeal`], or a function that uses it. The errors of these functions are shown to the operator.
 pub enum SourceSealKey<'a> {
     /// The combined shares.
     Shamir(&'a [u8]),
@@ -46,14 +46,16 @@ pub enum SourceSealKey<'a> {
 }
 
 impl SourceSealKey<'_> {
-    /// The error if it does not decrypt the root key.
+    /// The error message for when this key does not decrypt the root key.
     pub(super) fn mismatch_message(&self) -> &'static str {
         match self {
             Self::Shamir(_) => {
-                "the unseal keys do not open the snapshot: provide the keys that the source had when the snapshot was taken"
+                "the unseal keys do not open the snapshot: provide the keys that the source had \
+                 when the snapshot was taken"
             }
             Self::Static(_) | Self::Transit(_) | Self::Cloud(_) => {
-                "the seal's key does not open the snapshot: configure the key that the source had when the snapshot was taken"
+                "the seal's key does not open the snapshot: configure the key that the source had \
+                 when the snapshot was taken"
             }
         }
     }
@@ -80,8 +82,9 @@ impl SourceSeal {
                     .find(|supported_type| *supported_type == seal_type);
                 supported_type.map(Self::Auto).ok_or_else(|| {
                     ImportError::Unsupported(format!(
-                        "the snapshot has a {seal_type:?} seal, which cannot be opened: migrate the source, or a restored copy of it, to one of \
-                         these seals and take a new snapshot: shamir, {}",
+                        "the snapshot has a {seal_type:?} seal, which cannot be opened: migrate \
+                         the source, or a restored copy of it, to one of these seals and take a \
+                         new snapshot: shamir, {}",
                         AUTO_UNSEAL_TYPES.join(", ")
                     ))
                 })
@@ -89,7 +92,7 @@ impl SourceSeal {
         }
     }
 
-    /// A migration encrypts the root key with the new seal before it records the new type.
+    /// Fails if `blob` was encrypted by another type of seal. That happens during a seal migration, which encrypts the root key with the new seal before it records the new type.
     pub(super) fn require_matching_blob(self, blob: &SealBlobProto) -> Result<(), ImportError> {
         let is_envelope = !blob.key_info().wrapped_key.is_empty();
         let is_transit = blob.ciphertext.starts_with(b"vault:");
@@ -99,13 +102,14 @@ impl SourceSeal {
             Self::Auto("static") => !blob.iv.is_empty() && !is_envelope,
             Self::Auto(_) => is_envelope,
         };
-        is_matching.then_some(()).ok_or_else(|| {
-            ImportError::Unsupported(
-                "the snapshot's keys are not encrypted by the seal that it names, as happens during a seal migration: complete the \
-                 migration and take a new snapshot"
+        if !is_matching {
+            return Err(ImportError::Unsupported(
+                "the snapshot's keys are not encrypted by the seal that it names, as happens \
+                 during a seal migration: complete the migration and take a new snapshot"
                     .to_owned(),
-            )
-        })
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -134,7 +138,8 @@ impl SealBlobProto {
         let blob = Self::decode(bytes).ok();
         blob.filter(|blob| !blob.ciphertext.is_empty()).ok_or_else(|| {
             ImportError::Unsupported(format!(
-                "{name} has an unknown format: the snapshot is damaged, or uses Seal HA of Vault Enterprise, which is not supported"
+                "{name} has an unknown format: the snapshot is damaged, or uses Seal HA of Vault \
+                 Enterprise, which is not supported"
             ))
         })
     }
@@ -143,7 +148,7 @@ impl SealBlobProto {
         self.key.clone().unwrap_or_default()
     }
 
-    /// `None` if `key` did not encrypt it.
+    /// Decrypts the blob. Returns `None` if `key` did not encrypt it.
     pub(super) fn decrypt(
         &self,
         key: &SourceSealKey<'_>,
@@ -152,6 +157,7 @@ impl SealBlobProto {
         let decrypt = |key: &[u8], nonce: &[u8], ciphertext: &[u8]| {
             SourceCipher::new(key)?.decrypt(nonce, &[], ciphertext)
         };
+
         match key {
             SourceSealKey::Shamir(key) => {
                 let parts = self.ciphertext.split_at_checked(NONCE_LEN);
@@ -160,7 +166,8 @@ impl SealBlobProto {
             SourceSealKey::Static(keys) => {
                 let (_, key) = keys.iter().find(|(name, _)| *name == id).ok_or_else(|| {
                     ImportError::WrongKey(format!(
-                        "the snapshot needs the static key {id:?}, which is neither current_key_id nor previous_key_id"
+                        "the snapshot needs the static key {id:?}, which is neither \
+                         current_key_id nor previous_key_id"
                     ))
                 })?;
                 Ok(decrypt(key, &self.iv, &self.ciphertext))
@@ -177,24 +184,24 @@ impl SealBlobProto {
     }
 }
 
-/// The one key in the plaintext of [`STORED_KEYS_PATH`].
+/// Parses the plaintext of [`STORED_KEYS_PATH`], a list that holds only the root key.
 pub(super) fn parse_root_key(json: &[u8]) -> Result<ZeroizingVec, ImportError> {
     let keys = serde_json::from_slice::<[&str; 1]>(json).ok();
     let key = keys.and_then(|[key]| encoding::base64(key).ok());
     key.ok_or_else(|| damaged_snapshot("its root key is malformed"))
 }
 
-/// What Vault Enterprise has put around a value.
+/// The seal wrap layer that Vault Enterprise has put around a value.
 pub(super) enum SourceSealWrap {
     None,
-    /// A blob without encryption was around this value.
+    /// The value was in an unencrypted blob. This is the inner value.
     Unwrapped(Vec<u8>),
     SealWrapped,
 }
 
-/// A wrapped value is a blob followed by `s`, or starts with the marker of Seal HA.
+/// Detects seal wrap. A wrapped value is a blob followed by `s`, or starts with the marker of Seal HA.
 pub(super) fn detect_seal_wrap(path: &str, value: &[u8]) -> SourceSealWrap {
-    // A namespace with its own seal has these too.
+    // The stored keys and the recovery key are blobs without being seal-wrapped. They are matched by suffix, because a namespace with its own seal has them too.
     if is_encrypted(value) || path.ends_with(STORED_KEYS_PATH) || path.ends_with(RECOVERY_KEY_PATH)
     {
         return SourceSealWrap::None;

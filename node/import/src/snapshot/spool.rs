@@ -1,4 +1,4 @@
-//! The snapshot's values, still encrypted, in a temporary file without a name.
+//! Stores the snapshot's values, still encrypted, in an unnamed temporary file.
 
 use std::{
     fs::File,
@@ -51,7 +51,8 @@ impl Spool {
 
 fn temp_file_error(error: io::Error) -> ImportError {
     ImportError::Io(format!(
-        "the temporary file in {} cannot be used: {error}. Set TMPDIR to a directory with room for the uncompressed snapshot",
+        "the temporary file in {} cannot be used: {error}. Set TMPDIR to a directory with room \
+         for the uncompressed snapshot",
         std::env::temp_dir().display()
     ))
 }

@@ -1,4 +1,4 @@
-//! `state.bin`: the records, each a length and a protobuf message, sorted by path.
+//! Reads `state.bin`: the records, sorted by path, each a length-prefixed protobuf message.
 
 use std::io::{BufRead, Read as _};
 
@@ -12,13 +12,13 @@ use super::{
 };
 use crate::{ImportError, source::SpoolLocation};
 
-/// Bytes of a record. The source's default limit is 1 MiB.
+/// The maximum size of a record. The source's default limit is 1 MiB.
 const MAX_RECORD_BYTES: usize = 64 << 20;
-/// Bytes of a path: the limit of the source's database.
+/// The maximum length of a path, in bytes: the limit of the source's database.
 const MAX_PATH_LEN: usize = 32 << 10;
-/// Bytes of memory for all paths: about ten million records.
+/// The maximum memory for the index of all paths, which is enough for about ten million records.
 const MAX_INDEX_BYTES: usize = 2 << 30;
-/// Bytes of the longest varint.
+/// The length of the longest varint.
 const MAX_VARINT_BYTES: u64 = 10;
 
 #[derive(prost::Message)]
@@ -36,7 +36,7 @@ pub(super) struct SpoolIndexEntry {
 }
 
 pub(super) struct SpooledState {
-    /// Sorted by path, and all different.
+    /// Sorted by path, without duplicates.
     pub(super) entries: Vec<SpoolIndexEntry>,
     pub(super) spool: Spool,
 }
@@ -53,12 +53,13 @@ impl SpooledState {
             .transpose()
     }
 
-    /// Refuses records that no key would open.
+    /// Fails if there are seal-wrapped records, which the import cannot decrypt.
     pub(super) fn require_supported(&self) -> Result<(), ImportError> {
         let entries = self.entries.iter();
         if let Some(wrapped) = summarize_paths(entries.filter(|entry| entry.is_seal_wrapped)) {
             return Err(ImportError::Unsupported(format!(
-                "the snapshot contains seal-wrapped records of Vault Enterprise, which cannot be imported ({wrapped})"
+                "the snapshot contains seal-wrapped records of Vault Enterprise, which cannot be \
+                 imported ({wrapped})"
             )));
         }
         Ok(())
@@ -82,6 +83,7 @@ pub(super) fn read(input: &mut dyn BufRead) -> Result<SpooledState, ImportError>
                 "the snapshot has too many records: their paths exceed 2 GiB".to_owned(),
             ));
         }
+
         let (value, is_seal_wrapped) = match seal::detect_seal_wrap(&path, &value) {
             SourceSealWrap::None => (value, false),
             SourceSealWrap::Unwrapped(inner) => (inner, false),
@@ -93,6 +95,7 @@ pub(super) fn read(input: &mut dyn BufRead) -> Result<SpooledState, ImportError>
             is_seal_wrapped,
         });
     }
+
     let spool = spool.finish()?;
     Ok(SpooledState { entries, spool })
 }

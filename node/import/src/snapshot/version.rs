@@ -1,4 +1,4 @@
-//! Which product and version wrote the snapshot.
+//! Identifies the product and version that wrote the snapshot.
 //!
 //! `core/versions/` lists every version that has run on the data. The highest counts, because a downgrade does not undo its changes.
 
@@ -15,7 +15,7 @@ const SUPPORTED_VERSIONS_MESSAGE: &str = "Vault 1.19 to 2.0 and OpenBao 2.x are 
 pub(super) struct SourceVersion {
     pub(super) product: SourceProduct,
     pub(super) number: String,
-    /// For a minor version that is newer than those known.
+    /// Set if the minor version is newer than those that the import was tested with.
     pub(super) finding: Option<ImportFinding>,
 }
 
@@ -44,6 +44,7 @@ pub(super) fn identify(
             "the snapshot does not record the version of its server; {SUPPORTED_VERSIONS_MESSAGE}"
         )));
     };
+
     let installed = barrier.read(&entry.path, entry.location)?;
     let installed: SourceVersionRecord = serde_json::from_slice(&installed).unwrap_or_default();
     let mut paths = entries.iter().map(|entry| &*entry.path);
@@ -56,20 +57,26 @@ pub(super) fn identify(
         (SourceProduct::Vault, "Vault", (1, 19), (2, 0))
     };
     let name = format!("{name} {}", number.escape_debug());
+
     if (major, minor) < oldest {
         return Err(ImportError::Unsupported(format!(
-            "the snapshot is from {name}; {SUPPORTED_VERSIONS_MESSAGE}. Upgrade the source, or a restored copy of it, and take a new snapshot"
+            "the snapshot is from {name}; {SUPPORTED_VERSIONS_MESSAGE}. Upgrade the source, or a \
+             restored copy of it, and take a new snapshot"
         )));
     }
     if major > newest.0 {
         return Err(ImportError::Unsupported(format!(
-            "the snapshot is from {name}, whose storage format is not known; {SUPPORTED_VERSIONS_MESSAGE}"
+            "the snapshot is from {name}, whose storage format is not known; \
+             {SUPPORTED_VERSIONS_MESSAGE}"
         )));
     }
+
     let finding = ((major, minor) > newest).then(|| ImportFinding {
         effect: FindingEffect::Changed,
         mount: "sys/".to_owned(),
-        reason: "this version is newer than those that the import was tested with: test your applications before you activate it".to_owned(),
+        reason: "this version is newer than those that the import was tested with: test your \
+                 applications before you activate it"
+            .to_owned(),
         subject: name,
     });
     Ok(SourceVersion {

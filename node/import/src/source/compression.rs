@@ -1,4 +1,4 @@
-//! Values that are compressed behind a one-byte marker: mount tables and identity buckets.
+//! Decompresses values that start with a one-byte compression marker, such as mount tables and identity buckets.
 
 use std::io::Read;
 
@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 
 use crate::error::ConversionError;
 
-/// Bytes of a decompressed value.
+/// The maximum size of a decompressed value.
 const MAX_DECOMPRESSED_BYTES: u64 = 256 << 20;
 
 /// Decompresses `value` if it starts with a marker. Neither JSON nor a bucket starts with one.

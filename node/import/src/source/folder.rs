@@ -1,4 +1,4 @@
-//! The records below one prefix, by their relative paths.
+//! A view of the records below one prefix, addressed by relative paths.
 
 use strongroom_kit::ZeroizingVec;
 
@@ -21,12 +21,12 @@ impl<'s> SourceFolder<'s> {
         self.source.product
     }
 
-    /// Its path in the snapshot.
+    /// The folder's path in the snapshot.
     pub(crate) fn prefix(&self) -> &str {
         &self.prefix
     }
 
-    /// The part below `prefix`, which ends with a slash.
+    /// Returns the folder below `prefix`, which ends with a slash.
     pub(crate) fn subfolder(&self, prefix: &str) -> Self {
         Self::new(self.source, self.full_path(prefix))
     }
@@ -49,26 +49,26 @@ impl<'s> SourceFolder<'s> {
         record.map(|record| self.source.read(record)).transpose()
     }
 
-    /// What follows `prefix` in the paths that start with it, at any depth and in order.
+    /// Returns the rest of each path that starts with `prefix`, at any depth and in sorted order.
     pub(crate) fn names(&self, prefix: &str) -> impl Iterator<Item = &'s str> + use<'s> {
         let prefix = self.full_path(prefix);
         let records = self.source.records(&prefix).iter();
         records.filter_map(move |record| record.path.get(prefix.len()..))
     }
 
-    /// What has become of the record at `path`, if there is one.
+    /// Returns the status of the record at `path`, if there is one.
     pub(crate) fn status(&self, path: &str) -> Option<ConversionStatus> {
         self.find(path).map(SourceRecord::status)
     }
 
-    /// Notes what has become of the record at `path`, if there is one.
+    /// Advances the status of the record at `path`, if there is one.
     pub(crate) fn mark(&self, path: &str, status: ConversionStatus) {
         if let Some(record) = self.find(path) {
             self.source.mark(record, status);
         }
     }
 
-    /// Marks records as known to be unneeded. A path that ends with a slash stands for all below it.
+    /// Marks records as unneeded. A path that ends with a slash stands for all records below it.
     pub(crate) fn mark_unneeded(&self, paths: &[&str]) {
         for path in paths {
             if path.ends_with('/') {

@@ -7,7 +7,7 @@ use strongroom_kit::{RequestFields, fields::wipe};
 use super::time;
 use crate::error::ConversionError;
 
-/// Vault's token types, by their stored number.
+/// Vault's token types, indexed by their stored number.
 pub(crate) const TOKEN_TYPES: [&str; 5] = [
     "default",
     "service",
@@ -18,8 +18,7 @@ pub(crate) const TOKEN_TYPES: [&str; 5] = [
 
 /// A stored JSON object, and the request fields that are built from it. Both are wiped on drop.
 ///
-/// In a list of names, `"stored"` keeps its name in the request, and `"Stored=field"` gets another. A field that is absent or `null` is not
-/// sent.
+/// In a list of mappings, `"stored"` keeps the stored name in the request, and `"Stored=field"` renames it to `field`. A field that is absent or `null` is not sent.
 #[derive(Default)]
 pub(crate) struct JsonRecord {
     stored: Map<String, Value>,
@@ -67,7 +66,7 @@ impl JsonRecord {
         Ok(Self::from(serde_json::from_slice::<Map<_, _>>(json)?))
     }
 
-    /// A stored field that has not been taken.
+    /// Returns a stored field without taking it, or `None` if it is absent, `null` or already taken.
     pub(crate) fn peek(&self, name: &str) -> Option<&Value> {
         self.stored.get(name).filter(|value| !value.is_null())
     }
@@ -170,7 +169,7 @@ impl JsonRecord {
         }
     }
 
-    /// The request. Fails if a field that was not taken has a value: it may be a restriction.
+    /// Returns the request fields. Fails if a stored field that was not taken has a nonzero value, because it may be a restriction.
     pub(crate) fn finish(mut self) -> Result<RequestFields, ConversionError> {
         let unhandled = self.stored.iter().filter(|(_, value)| !is_zero(value));
         let unhandled: Vec<_> = unhandled.map(|(name, _)| name.as_str()).collect();
@@ -184,7 +183,7 @@ impl JsonRecord {
     }
 }
 
-/// The keys of a map may mean something although their values are empty.
+/// Whether `value` is a map with at least one key. Keys may be significant even if their values are empty.
 fn is_map_with_keys(value: &Value) -> bool {
     value.as_object().is_some_and(|fields| !fields.is_empty())
 }

@@ -1,6 +1,6 @@
-//! The records of an opened snapshot, and what has become of each.
+//! The records of an opened snapshot, and the conversion status of each.
 //!
-//! Only paths are kept in memory. A value is read and decrypted when it is asked for.
+//! Only paths are held in memory. A value is read and decrypted on demand.
 
 pub(crate) mod compression;
 mod folder;
@@ -15,7 +15,7 @@ use strongroom_kit::ZeroizingVec;
 pub(crate) use self::folder::SourceFolder;
 use crate::{ImportError, ImportFinding};
 
-/// Which server wrote the snapshot.
+/// The product that wrote the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum SourceProduct {
     /// HashiCorp Vault.
@@ -24,25 +24,29 @@ pub enum SourceProduct {
     OpenBao,
 }
 
-/// Where [`SourceValueReader`] keeps a value.
+/// The position of a value in the spool, from which a [`SourceValueReader`] reads it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SpoolLocation {
     pub(crate) offset: u64,
     pub(crate) len: u32,
 }
 
-/// The values of a snapshot.
+/// Reads the values of a snapshot.
 pub(crate) trait SourceValueReader: Send {
     /// The plaintext of the record at `path`.
     fn read(&self, path: &str, location: SpoolLocation) -> Result<ZeroizingVec, ImportError>;
 }
 
-/// What has become of a record. It only moves towards the end of this list.
+/// The conversion status of a record. It only advances toward the last variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ConversionStatus {
+    /// No converter has handled the record yet.
     Pending,
+    /// Strongroom has no use for the record.
     Unneeded,
+    /// The record's content is imported.
     Converted,
+    /// The record is left out, and a finding explains why.
     Reported,
 }
 
@@ -68,23 +72,23 @@ impl SourceRecord {
 
 /// An opened snapshot.
 pub struct SourceSnapshot {
-    /// Which server wrote it.
+    /// The product that wrote it.
     pub product: SourceProduct,
     /// The newest version that has run on its data, such as `2.0.1`.
     pub version: String,
-    /// What opening it has found.
+    /// The findings from opening it.
     pub(crate) findings: Vec<ImportFinding>,
-    /// The number of further records, which its keys do not open. `findings` explains them.
+    /// The number of records that its keys do not decrypt, which are not in `records`. `findings` explains them.
     pub(crate) unreadable_count: u64,
     /// Sorted by path.
     records: Vec<SourceRecord>,
     values: Box<dyn SourceValueReader>,
-    /// Records that are no longer [`ConversionStatus::Pending`].
+    /// The number of records that are no longer [`ConversionStatus::Pending`].
     processed_count: Cell<usize>,
 }
 
 impl SourceSnapshot {
-    /// `records` have different paths.
+    /// The paths of `records` must be unique.
     pub(crate) fn new(
         product: SourceProduct,
         version: String,
@@ -109,7 +113,7 @@ impl SourceSnapshot {
         self.records.len()
     }
 
-    /// The number of records that have been dealt with.
+    /// The number of records that are no longer pending.
     pub(crate) fn processed_count(&self) -> usize {
         self.processed_count.get()
     }
@@ -140,6 +144,7 @@ impl SourceSnapshot {
         self.values.read(&record.path, record.location)
     }
 
+    /// Advances `record` to `status`, unless it already has a later status.
     pub(crate) fn mark(&self, record: &SourceRecord, status: ConversionStatus) {
         let previous = record.status.replace(record.status().max(status));
         if previous == ConversionStatus::Pending && status != ConversionStatus::Pending {

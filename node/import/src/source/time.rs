@@ -1,4 +1,4 @@
-//! Go's times and durations.
+//! Converts Go's times and durations.
 
 use crate::error::ConversionError;
 
@@ -14,14 +14,14 @@ pub(crate) struct Timestamp {
 }
 
 impl Timestamp {
-    /// Milliseconds; 0 for a time before 1970, such as Go's zero time.
+    /// Converts to milliseconds. A time before 1970, such as Go's zero time, becomes 0.
     pub(crate) fn to_millis(self) -> u64 {
         let ms = self.seconds.saturating_mul(1000);
         u64::try_from(ms.saturating_add(i64::from(self.nanos / 1_000_000))).unwrap_or(0)
     }
 }
 
-/// Milliseconds since the Unix epoch of an RFC 3339 time; 0 for an empty text and for Go's zero time.
+/// Parses an RFC 3339 time into milliseconds since the Unix epoch. An empty string and Go's zero time become 0.
 pub(crate) fn parse_unix_ms(text: &str) -> Result<u64, ConversionError> {
     if text.is_empty() {
         return Ok(0);
@@ -32,7 +32,7 @@ pub(crate) fn parse_unix_ms(text: &str) -> Result<u64, ConversionError> {
     Ok(u64::try_from(time.as_millisecond()).unwrap_or(0))
 }
 
-/// Seconds of a duration in nanoseconds. A fraction of one second becomes 1, because 0 means no limit.
+/// Converts a duration from nanoseconds to seconds, rounding down. A nonzero duration below one second becomes 1, because 0 means no limit.
 pub(crate) fn nanos_to_seconds(nanoseconds: u64) -> u64 {
     (nanoseconds / NANOS_PER_SECOND).max(nanoseconds.min(1))
 }

@@ -1,4 +1,4 @@
-//! Audit devices with their salts, and audited request headers.
+//! Converts audit devices with their salts, and audited request headers.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -14,9 +14,9 @@ use crate::{
     source::{ConversionStatus, json_record::JsonRecord},
 };
 
-/// Vault adds these to its configuration by itself.
+/// Vault adds these headers to its configuration automatically.
 const DEFAULT_HEADERS: [&str; 3] = ["correlation-id", "user-agent", "x-correlation-id"];
-/// Characters of a new salt.
+/// The length of a generated salt, in characters.
 const SALT_LEN: usize = 43;
 
 #[derive(Deserialize)]
@@ -40,7 +40,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         }
         if count > MAX_AUDITED_HEADERS {
             let reason = format!(
-                "only the first {MAX_AUDITED_HEADERS} of {count} headers, in alphabetical order, are audited"
+                "only the first {MAX_AUDITED_HEADERS} of {count} headers, in alphabetical order, \
+                 are audited"
             );
             job.add_finding(FindingEffect::NotImported, "audited headers", reason);
         }
@@ -51,7 +52,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
 
 fn convert_devices(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let records = job.context.source.folder("");
-    let (mut uuids, mut supported_count) = (HashSet::new(), 0);
+    let mut uuids = HashSet::new();
+    let mut supported_count = 0;
     for table in ["core/audit", "core/local-audit"] {
         let Some(value) = records.get(table)? else {
             continue;
@@ -66,9 +68,11 @@ fn convert_devices(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             let path: String = entry
                 .take("path")
                 .map_err(|error| into_fatal_error(table, error))?;
-            let (subject, salt_path) = (format!("audit/{path}"), format!("audit/{uuid}/salt"));
+            let subject = format!("audit/{path}");
+            let salt_path = format!("audit/{uuid}/salt");
             let salt = records.get(&salt_path)?;
             let salt = salt.as_ref().map(|salt| salt.as_slice());
+
             let is_supported = job.attempt(&subject, || {
                 convert_device(job, &subject, &path, entry, salt)
             })?;
@@ -80,16 +84,20 @@ fn convert_devices(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             uuids.insert(uuid);
         }
     }
+
     if supported_count == 0 && !uuids.is_empty() {
-        let reason = "none of the source's audit devices can be enabled; until the cluster has a device, REQUESTS ARE NOT AUDITED and the import cannot be activated";
+        let reason = "none of the source's audit devices can be enabled; until the cluster has a \
+                      device, REQUESTS ARE NOT AUDITED and the import cannot be activated";
         job.add_finding(FindingEffect::NotImported, "audit", reason);
     }
     if supported_count > MAX_AUDIT_DEVICES {
         let reason = format!(
-            "only the first {MAX_AUDIT_DEVICES} of {supported_count} devices, in alphabetical order, are enabled"
+            "only the first {MAX_AUDIT_DEVICES} of {supported_count} devices, in alphabetical \
+             order, are enabled"
         );
         job.add_finding(FindingEffect::NotImported, "audit", reason);
     }
+
     // The salts of disabled devices.
     mark_orphans(
         job.context,
@@ -100,7 +108,7 @@ fn convert_devices(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     Ok(())
 }
 
-/// Returns whether it is supported. It is sent in any case: the server keeps its salt, and refuses activation while it has no device.
+/// Converts a device, and returns whether it is supported. An unsupported device is sent too: the server stores its salt, and refuses to activate the import while it has no device.
 fn convert_device(
     job: &MountJob<'_, '_>,
     subject: &str,
@@ -111,16 +119,18 @@ fn convert_device(
     let salt = match salt.map(std::str::from_utf8) {
         Some(Ok(salt)) => Secret::from(salt.to_owned()),
         Some(Err(_)) => return Err(ConversionError::skipped("its salt is not text")),
-        // The source creates it with the first record.
+        // The source generates the salt only when the device writes its first record.
         None => Secret::from(random::base62(SALT_LEN).map_err(Failure::from)?),
     };
     if entry.take::<String>("table")? == "audit-config" {
-        let reason = "the device was declared in the source's configuration file; here it is managed through sys/audit";
+        let reason = "the device was declared in the source's configuration file; here it is \
+                      managed through sys/audit";
         job.report_change(subject, reason);
     }
+
     let mut options: BTreeMap<String, String> = entry.take("options")?;
     if let Some(format) = options.get_mut("format") {
-        // As Vault reads it.
+        // Normalize the value as Vault does.
         *format = format.trim().to_ascii_lowercase();
         if format.as_str() == "jsonx" {
             job.report_change(
@@ -132,7 +142,9 @@ fn convert_device(
             "json".clone_into(format);
         }
     }
-    let (device_type, description) = (entry.take("type")?, entry.take("description")?);
+
+    let device_type = entry.take("type")?;
+    let description = entry.take("description")?;
     let local = entry.take("local")?;
     let (device, unsupported_reason) =
         audit_device(path, device_type, description, local, options, salt);

@@ -1,4 +1,4 @@
-//! CORS and the headers of the UI.
+//! Converts the CORS settings and the custom headers of the UI.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +22,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         cors.copy_nonzero(&["allowed_origins", "allow_credentials"]);
         job.write_endpoint("config/cors", &cors.finish()?).map(drop)
     })?;
+
     // A copy outside the barrier, for a sealed server.
     job.source.mark_unneeded(&["uiconfig_plaintext"]);
     job.convert_record("uiconfig", |value| {
@@ -30,7 +31,11 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         config.finish()?;
         for (name, values) in headers {
             if name.eq_ignore_ascii_case("content-security-policy") {
-                job.report_change(&name, "this UI header was written for the source's UI; check that the console works with it");
+                job.report_change(
+                    &name,
+                    "this UI header was written for the source's UI; check that the console works \
+                     with it",
+                );
             }
             let mut header = JsonRecord::default();
             header.set("values", values);

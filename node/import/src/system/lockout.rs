@@ -1,4 +1,4 @@
-//! Users who are locked out after failed logins. Each record has the time of the last one, in seconds.
+//! Converts the lockouts of users after failed logins. Each record holds the time of the last failure, in seconds.
 
 use strongroom_kit::{Cx, lockout};
 
@@ -12,13 +12,15 @@ use crate::{
 const LOCKED_USERS_PREFIX: &str = "core/login/lockedUsers/";
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
-    let (context, namespace) = (job.context, job.namespace);
+    let context = job.context;
+    let namespace = job.namespace;
     let records = context.source.folder("");
     // OpenBao's layout, and that of Vault and older versions of OpenBao.
     let folders = [
         format!("{}{LOCKED_USERS_PREFIX}", namespace.folder),
         format!("{LOCKED_USERS_PREFIX}{}/", namespace.id),
     ];
+
     for mount in namespace
         .mounts
         .iter()
@@ -29,7 +31,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             let prefix = format!("{folder}{}/", mount.target.accessor);
             for name in records.names(&prefix) {
                 let path = [prefix.as_str(), name].concat();
-                // The name is no subject: it may be a role ID, or a password in the wrong field.
+                // The name is not used as the finding's subject: it may be a role ID, or a password typed into the wrong field.
                 convert_record_outside_mount(&method_job, &path, "locked users", |value| {
                     let last_failure_seconds: u64 = serde_json::from_slice(&decompress(value)?)?;
                     if !matches!(mount.target.kind.as_str(), "userpass" | "ldap") {
@@ -48,7 +50,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             }
         }
     }
-    // The others belong to auth methods that are gone or left out, or to a namespace whose turn is yet to come.
+
+    // The remaining records belong to auth methods that were disabled or left out, or to a namespace that is converted later.
     for record in context
         .source
         .records(&[namespace.folder.as_str(), LOCKED_USERS_PREFIX].concat())

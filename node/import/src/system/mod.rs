@@ -1,4 +1,4 @@
-//! The server's own records: namespaces, mount tables, policies, quotas, settings and audit devices.
+//! Converts the server's own records: namespaces, mount tables, policies, quotas, settings and audit devices.
 
 mod audit;
 mod http_settings;
@@ -35,7 +35,7 @@ pub(crate) fn convert_mounts(
     Ok(namespaces)
 }
 
-/// Converts what a namespace keeps under `sys/`, but tokens and leases.
+/// Converts a namespace's records under `sys/`, except tokens and leases.
 pub(crate) fn convert_settings(
     job: &MountJob<'_, '_>,
     namespaces: &[SourceNamespace],
@@ -52,13 +52,14 @@ pub(crate) fn convert_settings(
     job.add_finding(
         FindingEffect::Changed,
         "server configuration",
-        "the server-wide default_lease_ttl, max_lease_ttl and user_lockout are in the source's configuration file, not in the snapshot; \
-         copy the TTLs to the configuration of every node, and the lockout settings to each auth method's user_lockout_config",
+        "the server-wide default_lease_ttl, max_lease_ttl and user_lockout are in the source's \
+         configuration file, not in the snapshot; copy the TTLs to the configuration of every \
+         node, and the lockout settings to each auth method's user_lockout_config",
     );
     Ok(())
 }
 
-/// An [attempt](MountJob::attempt) on the record at a full `path`, which lies outside the job's mount.
+/// Runs an [attempt](MountJob::attempt) on the record at the full `path`, which lies outside the job's mount.
 fn convert_record_outside_mount(
     job: &MountJob<'_, '_>,
     path: &str,
@@ -76,7 +77,7 @@ fn convert_record_outside_mount(
     Ok(())
 }
 
-/// Stops the import for a record that nothing can be imported without.
+/// Turns the error of a record that the import cannot do without into one that stops the import.
 fn into_fatal_error(path: &str, cause: ConversionError) -> ImportError {
     match cause {
         ConversionError::Skipped(reason) => {
@@ -86,7 +87,7 @@ fn into_fatal_error(path: &str, cause: ConversionError) -> ImportError {
     }
 }
 
-/// Marks the records in each folder directly below `prefix` whose name is not `is_known`.
+/// Marks the records in each folder directly below `prefix` for whose name `is_known` is false.
 fn mark_orphans(
     context: &ConversionContext<'_>,
     prefix: &str,

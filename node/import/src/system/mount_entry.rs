@@ -1,4 +1,4 @@
-//! One entry of a mount table.
+//! Converts one entry of a mount table.
 
 use std::collections::BTreeMap;
 
@@ -14,9 +14,9 @@ use crate::{
     source::json_record::{JsonRecord, TOKEN_TYPES},
 };
 
-/// What places a mount, and its other fields.
+/// An entry of a mount table: the parsed fields that identify and locate the mount, and its remaining fields.
 pub(super) struct SourceMountEntry {
-    /// The path of its record, if it has one to itself.
+    /// The path of its record, if it is stored in a record of its own.
     pub(super) record_path: Option<String>,
     pub(super) is_auth: bool,
     pub(super) uuid: String,
@@ -24,7 +24,7 @@ pub(super) struct SourceMountEntry {
     pub(super) namespace_id: String,
     /// The current name of its type.
     pub(super) mount_type: String,
-    /// Inside its namespace, without `auth/`.
+    /// The mount's path inside its namespace, without `auth/`.
     path: String,
     options: Option<BTreeMap<String, String>>,
     config: JsonRecord,
@@ -40,8 +40,9 @@ impl SourceMountEntry {
         let mut config = remaining_fields.take_object("config")?;
         let mut options: Option<BTreeMap<String, String>> =
             remaining_fields.take_optional("options")?;
-        let (stored_type, plugin): (String, String) =
-            (remaining_fields.take("type")?, config.take("plugin_name")?);
+
+        let stored_type: String = remaining_fields.take("type")?;
+        let plugin: String = config.take("plugin_name")?;
         let name = if stored_type == "plugin" {
             plugin
         } else {
@@ -62,6 +63,7 @@ impl SourceMountEntry {
             "ns_cubbyhole" => "cubbyhole",
             other => other,
         };
+
         let uuid: String = remaining_fields.take("uuid")?;
         if uuid.is_empty()
             || !uuid
@@ -70,6 +72,7 @@ impl SourceMountEntry {
         {
             return Err(ConversionError::skipped("a mount has no valid UUID"));
         }
+
         Ok(Self {
             record_path,
             is_auth,
@@ -84,13 +87,13 @@ impl SourceMountEntry {
         })
     }
 
-    /// Its path inside its namespace.
+    /// Returns the mount's path inside its namespace, with `auth/` for an auth method.
     pub(super) fn local_path(&self) -> String {
         let table = if self.is_auth { "auth/" } else { "" };
         format!("{table}{}/", self.path.trim_end_matches('/'))
     }
 
-    /// The mount that it becomes, unless it is one of the four built-in ones.
+    /// Converts the entry to a new mount. The four built-in mounts use [`Self::apply_to`] instead.
     pub(super) fn convert(
         mut self,
         source: &SourceSnapshot,
@@ -98,7 +101,8 @@ impl SourceMountEntry {
     ) -> Result<Mount, ConversionError> {
         if self.remaining_fields.take::<bool>("tainted")? {
             return Err(ConversionError::skipped(
-                "it was being disabled or moved; let the source finish that, and take another snapshot",
+                "it was being disabled or moved; let the source finish that, and take another \
+                 snapshot",
             ));
         }
         if self.is_external_plugin(source) {
@@ -115,7 +119,7 @@ impl SourceMountEntry {
         self.apply_to(new_mount)
     }
 
-    /// A plugin in the catalog takes the place of a built-in one of the same name, and may store anything.
+    /// Whether the mount runs an external plugin. A plugin in the catalog replaces a built-in one of the same name, and may store anything.
     fn is_external_plugin(&self, source: &SourceSnapshot) -> bool {
         let string_field = |name: &str| {
             self.remaining_fields
@@ -125,7 +129,8 @@ impl SourceMountEntry {
         };
         let is_external_version =
             |version: &str| !version.is_empty() && !version.contains("+builtin");
-        let (catalog, mount_type) = (source.folder("core/plugin-catalog/"), &self.mount_type);
+        let catalog = source.folder("core/plugin-catalog/");
+        let mount_type = &self.mount_type;
         let plugin_type = if self.is_auth { "auth" } else { "secret" };
         let is_replaced = catalog.contains(&format!("{plugin_type}/{mount_type}"))
             || catalog.contains(&format!("pinned/{plugin_type}/{mount_type}"));
@@ -135,7 +140,7 @@ impl SourceMountEntry {
             || (is_replaced && string_field("plugin_version").is_empty())
     }
 
-    /// Gives a new `mount` of its type and path the entry's identifiers and settings.
+    /// Copies the entry's identifiers and settings to `mount`, a new mount of the same type and path.
     pub(super) fn apply_to(self, mut mount: Mount) -> Result<Mount, ConversionError> {
         let mut remaining_fields = self.remaining_fields;
         mount.uuid = self.uuid;
@@ -151,8 +156,9 @@ impl SourceMountEntry {
         if remaining_fields.take::<bool>("seal_wrap")? {
             layout::enable_seal_wrap(&mut mount);
         }
+
         remaining_fields.ignore(&[
-            // Vault leaves "unmounting" on an auth method that has been moved, and goes on serving it.
+            // Vault leaves "unmounting" on an auth method that has been moved, and continues to serve it.
             "mount_state",
             "table",
             "plugin_version",
@@ -177,6 +183,7 @@ fn parse_mount_config(
         Some(name) => name,
         None => return Err(ConversionError::skipped("its token_type is not known")),
     };
+
     let has_lockout = stored.peek("user_lockout_config").is_some();
     let user_lockout = parse_user_lockout(stored.take_object("user_lockout_config")?)?;
     let config = MountConfig {
@@ -195,6 +202,7 @@ fn parse_mount_config(
         delegated_auth_accessors: stored.take("delegated_auth_accessors")?,
         identity_token_key: stored.take("identity_token_key")?,
     };
+
     stored.ignore(&["override_pinned_version"]);
     stored.finish()?;
     Ok(config)

@@ -1,4 +1,4 @@
-//! The mount tables: Vault has one record for each table, OpenBao one for each mount.
+//! Reads the mount tables. Vault has one record for each table, OpenBao one for each mount.
 
 use std::collections::{HashMap, HashSet};
 
@@ -13,12 +13,30 @@ use crate::{
     source::{ConversionStatus, compression::decompress, json_record::JsonRecord},
 };
 
-/// Their records, and whether they list auth methods.
-const MOUNT_TABLES: [(&str, bool); 4] = [
-    ("core/mounts", false),
-    ("core/local-mounts", false),
-    ("core/auth", true),
-    ("core/local-auth", true),
+struct MountTable {
+    /// The storage path, relative to the namespace's folder.
+    path: &'static str,
+    /// Whether the table lists auth methods instead of secrets engines.
+    is_auth: bool,
+}
+
+const MOUNT_TABLES: [MountTable; 4] = [
+    MountTable {
+        path: "core/mounts",
+        is_auth: false,
+    },
+    MountTable {
+        path: "core/local-mounts",
+        is_auth: false,
+    },
+    MountTable {
+        path: "core/auth",
+        is_auth: true,
+    },
+    MountTable {
+        path: "core/local-auth",
+        is_auth: true,
+    },
 ];
 
 /// The entries of a table that is stored as one record.
@@ -28,7 +46,7 @@ pub(super) fn parse_entries(value: &[u8]) -> Result<Vec<JsonRecord>, ConversionE
     Ok(entries.into_iter().map(JsonRecord::from).collect())
 }
 
-/// The prefix of the records of `mount`, in the namespace whose prefix is `namespace`.
+/// Returns the storage prefix of `mount`, given the storage prefix of its `namespace`.
 pub(super) fn mount_folder(namespace: &str, mount: &Mount) -> String {
     match mount.kind.as_str() {
         "system" => format!("{namespace}sys/"),
@@ -55,21 +73,25 @@ pub(super) fn read(
             if entry.namespace_id.is_empty() {
                 entry.namespace_id.clone_from(&namespace.id);
             }
-            // While OpenBao splits a table into records, an entry is in both.
+            // While OpenBao is splitting a table into records, an entry is in both the table and its own record.
             if uuids.insert(entry.uuid.clone()) {
                 let namespace_entries = by_namespace.entry(entry.namespace_id.clone());
                 namespace_entries.or_default().push(entry);
             }
         }
     }
+
     for namespace in namespaces {
         for entry in by_namespace.remove(&namespace.id).unwrap_or_default() {
             add_mount(context, namespace, entry)?;
         }
-        for mount in namespace.mounts.iter_mut().filter(|_| seal_wrap) {
-            layout::enable_seal_wrap(&mut mount.target);
+        if seal_wrap {
+            for mount in &mut namespace.mounts {
+                layout::enable_seal_wrap(&mut mount.target);
+            }
         }
-        // What a mount wrote while it was being removed.
+
+        // Folders without a mount hold records that a mount wrote while it was being removed.
         for table in ["logical/", "auth/"] {
             let prefix = [namespace.folder.as_str(), table].concat();
             mark_orphans(
@@ -80,6 +102,7 @@ pub(super) fn read(
             );
         }
     }
+
     if context.source.product == SourceProduct::Vault && !by_namespace.is_empty() {
         return Err(ImportError::Unsupported(
             "the snapshot has mounts in Vault Enterprise namespaces, which cannot be imported"
@@ -96,8 +119,8 @@ fn read_entries(
 ) -> Result<Vec<SourceMountEntry>, ImportError> {
     let records = context.source.folder("");
     let mut mount_entries = Vec::new();
-    for (table, is_auth) in MOUNT_TABLES {
-        let table = [folder, table].concat();
+    for MountTable { path, is_auth } in MOUNT_TABLES {
+        let table = [folder, path].concat();
         for uuid in records.names(&format!("{table}/")) {
             let path = format!("{table}/{uuid}");
             let value = records.get(&path)?.unwrap_or_default();
@@ -107,6 +130,7 @@ fn read_entries(
             mount_entries.push(entry.map_err(|cause| into_fatal_error(&path, cause))?);
             records.mark(&path, ConversionStatus::Unneeded);
         }
+
         let Some(value) = records.get(&table)? else {
             continue;
         };
@@ -119,6 +143,7 @@ fn read_entries(
     Ok(mount_entries)
 }
 
+/// Adds the mount of `entry` to `namespace`, updates the built-in mount that it describes, or reports it as not imported.
 fn add_mount(
     context: &ConversionContext<'_>,
     namespace: &mut SourceNamespace,
@@ -127,18 +152,20 @@ fn add_mount(
     let path = [namespace.path.as_str(), &entry.local_path()].concat();
     let mount_records = data_folder(&namespace.folder, entry.is_auth, &entry.uuid);
     let mount_records = context.source.records(&mount_records);
-    // Vault always has this mount.
+    // Vault always has this mount, so an empty one is left out without a finding.
     if entry.mount_type == "agent_registry" && mount_records.is_empty() {
         namespace.skipped_mount_paths.push(path);
         return Ok(());
     }
-    let (record, backend_aware_uuid) =
-        (entry.record_path.clone(), entry.backend_aware_uuid.clone());
+
+    let record = entry.record_path.clone();
+    let backend_aware_uuid = entry.backend_aware_uuid.clone();
     let to_source_mount = |target: Mount| SourceMount {
         folder: mount_folder(&namespace.folder, &target),
         target,
         backend_aware_uuid,
     };
+
     let mut built_in = namespace.mounts.iter_mut().take(4);
     let mut status = ConversionStatus::Converted;
     if let Some(built_in_mount) = built_in.find(|candidate| {
@@ -164,6 +191,7 @@ fn add_mount(
             Err(ConversionError::Fatal(error)) => return Err(error),
         }
     }
+
     if let Some(record) = record {
         context.source.folder("").mark(&record, status);
     }

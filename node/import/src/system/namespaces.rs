@@ -1,6 +1,6 @@
-//! OpenBao's namespaces. Each has a record in its parent's `core/namespaces/`, and its own records below `namespaces/<uuid>/`.
+//! Reads OpenBao's namespaces. Each has a record in its parent's `core/namespaces/`, and its own records below `namespaces/<uuid>/`.
 //!
-//! A namespace that is left out takes its tokens, mounts and descendants with it, so nothing in it can be reached.
+//! If a namespace is left out, so are its tokens, mounts and descendants, and nothing in it can be reached.
 
 use std::collections::{HashMap, HashSet};
 
@@ -25,7 +25,7 @@ struct SourceNamespaceEntry {
     remaining_fields: JsonRecord,
 }
 
-/// The namespaces, parents first, each with its built-in mounts as a new one has them.
+/// Returns the namespaces, parents first, each with the default built-in mounts of a new namespace.
 pub(super) fn read(context: &ConversionContext<'_>) -> Result<Vec<SourceNamespace>, ImportError> {
     let source = context.source;
     if source.product == SourceProduct::Vault && !source.records(NAMESPACE_DATA_PREFIX).is_empty() {
@@ -33,12 +33,15 @@ pub(super) fn read(context: &ConversionContext<'_>) -> Result<Vec<SourceNamespac
             "the snapshot has Vault Enterprise namespaces, which cannot be imported".to_owned(),
         ));
     }
+
     let root = new_source_namespace("root", "", String::new(), Namespace::default());
     let mut by_path = HashMap::from([(String::new(), root.target.clone())]);
     let mut used_ids = HashSet::new();
     let mut namespaces = vec![root];
-    // Folders without an imported namespace are remains of deleted ones, unless one was left out.
+    // Folders without an imported namespace are left over from deleted namespaces, unless a namespace was left out.
     let mut orphan_status = ConversionStatus::Unneeded;
+
+    // A breadth-first traversal, with `namespaces` as the queue.
     let mut next_index = 0;
     while let Some(folder) = namespaces
         .get(next_index)
@@ -61,7 +64,8 @@ pub(super) fn read(context: &ConversionContext<'_>) -> Result<Vec<SourceNamespac
                 Ok(None) => ConversionStatus::Unneeded,
                 Err(ConversionError::Skipped(reason)) => {
                     let reason = format!(
-                        "the namespace is left out with its mounts, tokens and descendants: {reason}"
+                        "the namespace is left out with its mounts, tokens and descendants: \
+                         {reason}"
                     );
                     context.add_finding(FindingEffect::NotImported, "sys/", &entry.path, reason);
                     orphan_status = ConversionStatus::Reported;
@@ -72,6 +76,7 @@ pub(super) fn read(context: &ConversionContext<'_>) -> Result<Vec<SourceNamespac
             source.folder("").mark(&entry.record_path, status);
         }
     }
+
     let folders = namespaces
         .iter()
         .map(|candidate| candidate.folder.trim_end_matches('/'));
@@ -87,7 +92,7 @@ pub(super) fn read(context: &ConversionContext<'_>) -> Result<Vec<SourceNamespac
     Ok(namespaces)
 }
 
-/// The entries in the namespace with this `folder`, sorted by path.
+/// Reads the entries of the child namespaces from the namespace stored in `folder`, sorted by path.
 fn read_entries(
     context: &ConversionContext<'_>,
     folder: &str,
@@ -114,7 +119,7 @@ fn read_entries(
     Ok(entries)
 }
 
-/// `None` for a namespace that is being deleted. `taken` has the IDs and UUIDs so far.
+/// Converts a namespace, or returns `None` if it is being deleted. `used_ids` holds the IDs and UUIDs of the namespaces converted so far.
 fn convert_namespace(
     context: &ConversionContext<'_>,
     path: &str,
@@ -125,7 +130,9 @@ fn convert_namespace(
     if entry.take::<bool>("tainted")? {
         return Ok(None);
     }
-    let (id, uuid): (String, String) = (entry.take("id")?, entry.take("uuid")?);
+
+    let id: String = entry.take("id")?;
+    let uuid: String = entry.take("uuid")?;
     let folder = format!("{NAMESPACE_DATA_PREFIX}{uuid}/");
     let records = context.source.folder(&folder);
     if entry.take::<bool>("manually_sealed")? || records.contains("core/keyring") {
@@ -133,13 +140,15 @@ fn convert_namespace(
             "it has a seal of its own; copy its data with strongroom migrate",
         ));
     }
+
     let metadata: StringMap = entry.take("custom_metadata")?;
     let unlock_key = Secret::from(entry.take::<String>("unlock_key")?);
-    // Older versions store this beside the key.
+    // Older versions store `locked` next to the unlock key.
     if !unlock_key.reveal().is_empty() {
         entry.ignore(&["locked"]);
     }
     entry.finish()?;
+
     let trimmed_path = path.strip_suffix('/');
     let trimmed_path =
         trimmed_path.ok_or_else(|| ConversionError::skipped("its path is not valid"))?;
@@ -154,6 +163,7 @@ fn convert_namespace(
             "another namespace has its path or ID",
         ));
     }
+
     let mut namespace = new_source_namespace(&id, path, folder, target);
     if let Some(system) = namespace.mounts.first_mut() {
         layout::set_state(&mut system.target, metadata, unlock_key.reveal());

@@ -1,7 +1,6 @@
-//! ACL, Sentinel and password policies.
+//! Converts ACL, Sentinel and password policies.
 //!
-//! Invariant: no policy that the source enforces is left out, since its denials would go with it. One that cannot be enforced is stored
-//! as disabled, which denies every request of the tokens that have it.
+//! Invariant: no policy that the source enforces is left out, since its denials would be lost. A policy that cannot be enforced is stored as disabled, which denies every request of the tokens that have it.
 
 use sha2::{Digest as _, Sha256};
 use strongroom_api::policy::StoredPolicy;
@@ -26,10 +25,17 @@ const BUILT_IN_POLICY_DIGESTS: [(&str, &str); 2] = [
         "dcd2b0c209ce2dcf2721dae600ff5d7899e8e51c2a7e4f3699d84800028f9e06",
     ),
 ];
-/// Bytes of a disabled policy's text that are kept, so that its row fits a Raft entry.
+/// The maximum size of a disabled policy's text that is stored, so that its row fits in a Raft entry.
 const MAX_DISABLED_POLICY_BYTES: usize = 512 << 10;
 
-/// Sentinel's endpoint policies guard paths, not tokens, so there is nothing that could be disabled in their place.
+/// The outcome of parsing a policy that is not disabled.
+enum ParsedPolicy {
+    Enforceable,
+    /// It has expired, or is one of [`BUILT_IN_POLICY_DIGESTS`].
+    Unneeded,
+}
+
+/// Stops the import if the namespace has Sentinel endpoint policies. They guard paths, not tokens, so there is nothing that could be disabled in their place.
 pub(super) fn reject_sentinel_endpoint_policies(
     context: &ConversionContext<'_>,
     namespace: &SourceNamespace,
@@ -37,15 +43,16 @@ pub(super) fn reject_sentinel_endpoint_policies(
     let records = context.source.folder(&namespace.folder);
     match records.names("sys/policy-egp/").next() {
         Some(name) => Err(ImportError::Unsupported(format!(
-            "the snapshot has Sentinel endpoint governing policies, such as {name:?}, which Strongroom cannot enforce; \
-             replace them with ACL policies in the source, and take another snapshot"
+            "the snapshot has Sentinel endpoint governing policies, such as {name:?}, which \
+             Strongroom cannot enforce; replace them with ACL policies in the source, and take \
+             another snapshot"
         ))),
         None => Ok(()),
     }
 }
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
-    // Both are built in here, and cannot be changed in the source.
+    // Both policies are built into Strongroom, and cannot be changed in the source.
     job.source
         .mark_unneeded(&["policy/response-wrapping", "policy/root"]);
     for folder in ["policy/", "policy-rgp/"] {
@@ -76,11 +83,12 @@ fn convert_policy(job: &MountJob<'_, '_>, path: &str, name: &str) -> Result<(), 
         let reason = "the policy's name has an empty path segment; delete it in the source";
         return Err(into_fatal_error(path, ConversionError::skipped(reason)));
     }
+
     let value = job.source.get(path)?.unwrap_or_default();
     let mut policy = StoredPolicy::default();
     match parse_policy(job, path, name, &value, &mut policy) {
-        Ok(true) => {}
-        Ok(false) => {
+        Ok(ParsedPolicy::Enforceable) => {}
+        Ok(ParsedPolicy::Unneeded) => {
             job.source.mark_unneeded(&[path]);
             return Ok(());
         }
@@ -89,6 +97,7 @@ fn convert_policy(job: &MountJob<'_, '_>, path: &str, name: &str) -> Result<(), 
         }
         Err(ConversionError::Fatal(error)) => return Err(error),
     }
+
     job.attempt(path, || {
         job.mark_consumed(path);
         job.run_in_engine_uncached(async |cx: Cx<'_>| cx.store.put(name, &policy))
@@ -97,21 +106,27 @@ fn convert_policy(job: &MountJob<'_, '_>, path: &str, name: &str) -> Result<(), 
     Ok(())
 }
 
-/// Fills in `policy`, and returns whether it is needed. Fails if it cannot be enforced; its text is set even then.
+/// Parses a stored policy into `policy`. Fails if it cannot be enforced; the text of `policy` is set even then.
 fn parse_policy(
     job: &MountJob<'_, '_>,
     path: &str,
     name: &str,
     value: &[u8],
     policy: &mut StoredPolicy,
-) -> Result<bool, ConversionError> {
+) -> Result<ParsedPolicy, ConversionError> {
     policy.policy = String::from_utf8_lossy(value).into_owned();
     let stored = JsonRecord::parse(value).ok();
-    // Version 1 is the bare text.
-    let mut stored = stored.filter(|record| record.peek("Raw").is_some()).ok_or_else(|| {
-        ConversionError::skipped("it is damaged, or in the format of Vault 0.1, in which every path has an implicit trailing *")
-    })?;
+    // Version 1 of the record is the bare policy text, without `Raw`.
+    let mut stored = stored
+        .filter(|record| record.peek("Raw").is_some())
+        .ok_or_else(|| {
+            ConversionError::skipped(
+                "it is damaged, or in the format of Vault 0.1, in which every path has an \
+                 implicit trailing *",
+            )
+        })?;
     policy.policy = stored.take("Raw")?;
+
     let digest = hex::encode(Sha256::digest(policy.policy.as_bytes()));
     if BUILT_IN_POLICY_DIGESTS
         .iter()
@@ -119,20 +134,21 @@ fn parse_policy(
             *built_in_name == name && *built_in_digest == digest
         })
     {
-        return Ok(false);
+        return Ok(ParsedPolicy::Unneeded);
     }
     if stored.take::<u32>("Type")? != 0 || path.starts_with("policy-rgp/") {
         return Err(ConversionError::skipped("it is a Sentinel policy"));
     }
     match stored.take_unix_ms("Expiration")? {
         0 => {}
-        expires_at_ms if expires_at_ms <= job.context.now_ms => return Ok(false),
+        expires_at_ms if expires_at_ms <= job.context.now_ms => return Ok(ParsedPolicy::Unneeded),
         _ => {
             return Err(ConversionError::skipped(
                 "it has an expiration, and policies do not expire in Strongroom",
             ));
         }
     }
+
     policy.allow_slashes_in_identity_templates = stored.take("AllowSlashesInIdentityTemplates")?;
     let parsed = policy
         .parse(name)
@@ -142,6 +158,7 @@ fn parse_policy(
             "it allows wildcards in identity templates",
         ));
     }
+
     let cas_required: bool = stored.take("CASRequired")?;
     stored.ignore(&["Version", "DataVersion", "Modified", "Templated"]);
     stored.finish()?;
@@ -150,7 +167,7 @@ fn parse_policy(
             "policies are not versioned, so cas_required is dropped and writes must not send cas";
         job.add_finding(FindingEffect::Changed, path, reason);
     }
-    Ok(true)
+    Ok(ParsedPolicy::Enforceable)
 }
 
 fn disable_policy(
@@ -161,9 +178,11 @@ fn disable_policy(
     reason: String,
 ) {
     let consequence = if name == "default" {
-        "THIS IS THE DEFAULT POLICY: every request of nearly every token in its namespace is denied until a root token rewrites it"
+        "THIS IS THE DEFAULT POLICY: every request of nearly every token in its namespace is \
+         denied until a root token rewrites it"
     } else {
-        "every request of a token that has this policy is denied until you rewrite or delete the policy"
+        "every request of a token that has this policy is denied until you rewrite or delete the \
+         policy"
     };
     let mut finding = format!("{consequence}; it cannot be enforced: {reason}");
     if policy.policy.len() > MAX_DISABLED_POLICY_BYTES {

@@ -1,4 +1,4 @@
-//! Quotas. One that cannot be enforced stops the import, since it may guard a whole namespace.
+//! Converts quotas. A quota that cannot be enforced stops the import, since it may guard a whole namespace.
 
 use std::collections::HashSet;
 
@@ -20,9 +20,10 @@ pub(super) fn convert(
     if job.source.names("quotas/").next().is_none() {
         return Ok(());
     }
-    // It says only that `quotas/config` was written.
+    // This record says only that `quotas/config` was written.
     job.source
         .mark_unneeded(&["quotas/default_rate_limit_exempt_paths_toggle"]);
+
     let mounts = namespaces.iter().flat_map(|namespace| &namespace.mounts);
     let mounts = mounts.map(|mount| &mount.target);
     let mut imported: HashSet<_> = mounts.clone().map(|mount| mount.path.as_str()).collect();
@@ -32,6 +33,7 @@ pub(super) fn convert(
         .flat_map(|namespace| &namespace.skipped_mount_paths);
     let skipped = skipped.map(String::as_str).collect();
     let scopes = SourceQuotaScopes { imported, skipped };
+
     let mut quotas = QuotaSet::new(mounts);
     job.convert_record("quotas/config", |value| {
         let mut config = JsonRecord::parse(value)?;
@@ -44,6 +46,7 @@ pub(super) fn convert(
         ]);
         Ok(quotas.configure(&config.finish()?)?)
     })?;
+
     for_each_quota(job, "quotas/rate-limit/", &scopes, |mut quota| {
         quota.copy(&["rate", "group_by", "secondary_rate"]);
         quota.copy_durations(&["interval", "block_interval"])?;
@@ -53,6 +56,7 @@ pub(super) fn convert(
         quota.copy(&["max_leases"]);
         Ok(quotas.add_lease_count(&quota.finish()?)?)
     })?;
+
     job.attempt("quotas", || {
         job.run_in_engine_uncached(async |cx: Cx<'_>| quotas.save(cx.store))
             .map_err(|error| ConversionError::Fatal(into_fatal_error("quotas", error)))
@@ -60,7 +64,7 @@ pub(super) fn convert(
     Ok(())
 }
 
-/// The full paths of namespaces and mounts.
+/// The full paths of the namespaces and mounts that a quota can apply to.
 struct SourceQuotaScopes<'n> {
     imported: HashSet<&'n str>,
     skipped: HashSet<&'n str>,
@@ -81,16 +85,20 @@ fn for_each_quota(
             Err(cause) => Err(cause),
         };
         outcome.map_err(|cause| match cause {
-            ConversionError::Skipped(reason) => ConversionError::Fatal(ImportError::Unsupported(format!(
-                "sys/{path} cannot be enforced: {reason}; change or delete it in the source, and take another snapshot"
-            ))),
+            ConversionError::Skipped(reason) => {
+                let message = format!(
+                    "sys/{path} cannot be enforced: {reason}; change or delete it in the source, \
+                     and take another snapshot"
+                );
+                ConversionError::Fatal(ImportError::Unsupported(message))
+            }
             ConversionError::Fatal(error) => ConversionError::Fatal(error),
         })
     })?;
     Ok(())
 }
 
-/// A quota with the fields that all types have. `None` if its mount or namespace is not imported.
+/// Parses a quota and handles the fields that all types share. Returns `None` if its mount or namespace is not imported.
 fn parse_common_quota_fields(
     job: &MountJob<'_, '_>,
     path: &str,
@@ -105,6 +113,7 @@ fn parse_common_quota_fields(
     }
     let has_namespace = scopes.imported.contains(quota_path.as_str());
     quota_path.push_str(&quota.take::<String>("mount_path")?);
+
     if !has_namespace || scopes.skipped.contains(quota_path.as_str()) {
         let reason = format!("the quota is dropped, because {quota_path} is not imported");
         job.report_change(&format!("quota {name}"), reason);
@@ -113,12 +122,14 @@ fn parse_common_quota_fields(
     // When a mount is moved, the source moves its quotas only in memory. It enforces them until it restarts.
     if !scopes.imported.contains(quota_path.as_str()) {
         let reason = format!(
-            "its mount {quota_path} was moved, and the snapshot does not say where; write the quota again with the mount's present path"
+            "its mount {quota_path} was moved, and the snapshot does not say where; write the \
+             quota again with the mount's present path"
         );
         job.source.mark(path, ConversionStatus::Reported);
         job.add_finding(FindingEffect::NotImported, path, reason);
         return Ok(None);
     }
+
     quota_path.push_str(&quota.take::<String>("path_suffix")?);
     quota.set("path", quota_path);
     quota.set("name", name);

@@ -1,4 +1,4 @@
-//! The server's records that are not converted.
+//! Accounts for the server's records that are not converted.
 
 use crate::{
     FindingEffect,
@@ -23,7 +23,7 @@ const UNNEEDED_PATHS: &[&str] = &[
     "core/shamir-kek",
     "core/unseal-keys-backup",
     "core/upgrade/",
-    // Its cluster.
+    // The source's cluster state.
     "core/cluster/",
     "core/initialize-lock",
     "core/leader/",
@@ -32,10 +32,10 @@ const UNNEEDED_PATHS: &[&str] = &[
     "core/raft/",
     "core/versions/",
     "raftchunking/",
-    // They sign what is also checked against a stored token.
+    // These keys sign tokens that are also checked against a stored token.
     "core/index-header-hmac-key",
     "core/wrapping/",
-    // Which of its optional features are turned on.
+    // The source's optional features that are turned on.
     "sys/activation-flags",
     // Usage statistics.
     "pki-certificate-counts/",
@@ -44,7 +44,7 @@ const UNNEEDED_PATHS: &[&str] = &[
     "sys/pki-certificate-counts/",
 ];
 const PLUGIN_CATALOG_PREFIXES: [&str; 2] = ["core/plugin-catalog/", "core/plugin-runtime-catalog/"];
-/// The source's default for the encryptions with one barrier key.
+/// The source's default limit on the number of encryptions with one barrier key.
 const DEFAULT_MAX_OPERATIONS: u64 = 3_865_470_566;
 
 pub(super) fn mark_and_report(job: &MountJob<'_, '_>) {
@@ -61,9 +61,10 @@ pub(super) fn mark_and_report(job: &MountJob<'_, '_>) {
             );
         }
     }
-    // The keyring is not under the barrier's own keys, so it may not open like other records.
+    // The keyring is not encrypted with the barrier's own keys, so it may not decrypt like other records.
     if has_custom_rotation_config(&records).unwrap_or(false) {
-        let reason = "the source has its own settings for rotating the barrier key; set them with sys/rotate/config if they are to apply here";
+        let reason = "the source has its own settings for rotating the barrier key; set them with \
+                      sys/rotate/config if they are to apply here";
         job.add_finding(FindingEffect::Changed, "rotate/config", reason);
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     source::json_record::JsonRecord,
 };
 
-/// What `sys/wrapping/lookup` returns. Strongroom keeps that with the token.
+/// The cubbyhole record that holds the response of `sys/wrapping/lookup`. Strongroom stores that information with the token.
 pub(super) const WRAP_INFO_NAME: &str = "wrapinfo";
 
 pub(super) fn hashed_folder(mount: &SourceMount, salted_id: &str) -> String {
@@ -21,7 +21,7 @@ pub(super) fn hashed_folder(mount: &SourceMount, salted_id: &str) -> String {
     hex::encode(hash.as_ref())
 }
 
-/// Gives a wrapping token the path and time of its response. After a rewrap, that path is not the token's own.
+/// Sets a wrapping token's path and issue time to those of its wrapped response. After a rewrap, that path differs from the token's own.
 pub(super) fn apply_wrap_info(
     converter: &TokenConverter<'_, '_>,
     namespace: &SourceNamespace,
@@ -40,6 +40,7 @@ pub(super) fn apply_wrap_info(
     let Some(value) = records.get(&format!("{folder}/{WRAP_INFO_NAME}"))? else {
         return Ok(());
     };
+
     let mut info = JsonRecord::parse(&value)?;
     let path: String = info.take("creation_path")?;
     if !path.is_empty() {

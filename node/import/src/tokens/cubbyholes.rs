@@ -1,4 +1,4 @@
-//! Cubbyholes, which also hold wrapped responses.
+//! Converts cubbyholes, which also hold wrapped responses.
 
 use std::collections::HashMap;
 
@@ -27,11 +27,13 @@ pub(super) fn convert(
         .iter()
         .map(|token| token.links.cubbyhole_id.as_str());
     let by_id: HashMap<&str, usize> = ids.zip(0..).filter(|(id, _)| !id.is_empty()).collect();
+
     for namespace in converter.namespaces {
         let Some(mount) = namespace.built_in_mount("cubbyhole") else {
             continue;
         };
         let records = converter.context.source.folder(&mount.folder);
+        // Computed only if a folder is not a `cubbyhole_id`.
         let mut by_hash = None;
         for name in records.names("") {
             let Some((folder, path)) = name.split_once('/') else {
@@ -46,12 +48,13 @@ pub(super) fn convert(
                     .as_ref()
                     .and_then(|folders| folders.get(folder).copied());
             }
+
             let owner =
                 owner.and_then(|index| Some((&tree.tokens.get(index)?.links, tree.status(index))));
             let status = match owner {
-                // Nobody can read it.
+                // No valid token can read the secret.
                 None | Some((_, TokenImportStatus::Invalid)) => ConversionStatus::Unneeded,
-                // With its token.
+                // The finding about its token covers it.
                 Some((_, TokenImportStatus::Skipped { .. })) => ConversionStatus::Reported,
                 Some((owner, TokenImportStatus::Imported { .. }))
                     if owner.is_wrapping && path == WRAP_INFO_NAME =>
@@ -69,7 +72,7 @@ pub(super) fn convert(
     Ok(())
 }
 
-/// The tokens without a `cubbyhole_id`, by their folder in `mount`.
+/// Returns the indexes of the tokens without a `cubbyhole_id`, by their folder in `mount`.
 fn hashed_folders(
     converter: &TokenConverter<'_, '_>,
     tree: &SourceTokenTree<'_>,
@@ -84,8 +87,10 @@ fn hashed_folders(
             continue;
         }
         folders.insert(hashed_folder(mount, token.name), index);
-        // In another namespace than its own, a token is salted with that one's salt.
-        if let Some(key) = key.as_ref().filter(|_| token.namespace.id != namespace.id) {
+        // In a namespace other than its own, a token's ID is salted with that namespace's salt.
+        if let Some(key) = &key
+            && token.namespace.id != namespace.id
+        {
             let tag = hmac::sign(key, token.links.id.reveal().as_bytes());
             let salted = format!("h{}", hex::encode(tag.as_ref()));
             folders.insert(hashed_folder(mount, &salted), index);
@@ -102,12 +107,11 @@ fn send_secret(
     value: &[u8],
 ) -> Result<ConversionStatus, ImportError> {
     let is_object = JsonRecord::parse(value).is_ok();
-    let reason = match std::str::from_utf8(value).ok().filter(|_| is_object) {
-        None => "the secret is not a JSON object",
-        Some(_) if !is_storable_path(path) => {
+    let reason = match std::str::from_utf8(value) {
+        Ok(_) if is_object && !is_storable_path(path) => {
             "its path is not valid in Strongroom; write it under another path"
         }
-        Some(value) => {
+        Ok(value) if is_object => {
             converter.send(ImportedCredential::Cubbyhole(CubbyholeSecret {
                 mount: mount.target.uuid.clone(),
                 accessor: owner.accessor.clone(),
@@ -116,7 +120,9 @@ fn send_secret(
             }))?;
             return Ok(ConversionStatus::Converted);
         }
+        Ok(_) | Err(_) => "the secret is not a JSON object",
     };
+
     let subject = format!("{path} of the token with accessor {}", owner.accessor);
     let context = converter.context;
     context.add_finding(

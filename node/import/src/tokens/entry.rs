@@ -1,4 +1,4 @@
-//! One token: its record, and its lease, which alone has its expiry time.
+//! Reads one token from its record and its lease. Only the lease has the expiry time.
 
 use std::net::SocketAddr;
 
@@ -13,28 +13,28 @@ use super::{
 use crate::{error::ConversionError, job::SourceNamespace, source::json_record::JsonRecord};
 
 const WRAPPING_POLICY: &str = "response-wrapping";
-/// The stored number of the type.
+/// The stored number of the service token type.
 const SERVICE_TOKEN_TYPE: u8 = 1;
 
-/// What links a token to other records.
+/// The identifiers that link a token to other records.
 pub(super) struct SourceTokenLinks {
     pub(super) id: Secret,
     /// The parent's ID; empty for an orphan.
     pub(super) parent: Secret,
     pub(super) accessor: String,
-    /// Empty for a chosen ID and for a UUID.
+    /// Empty if the token's ID was chosen by its creator or is a UUID.
     pub(super) cubbyhole_id: String,
-    /// The ID that its lease has, if there is one.
+    /// The ID of the token's lease, which may not exist.
     pub(super) lease_id: String,
     pub(super) is_wrapping: bool,
 }
 
-/// What a token's own records say of it.
+/// A token's validity according to its own records, regardless of its ancestors.
 pub(super) enum SourceTokenValidity<T> {
     Valid(T),
     /// Expired, used up, being revoked, or without its lease.
     Invalid,
-    /// Valid at the source; with the reason why it cannot be imported.
+    /// Valid in the source, but cannot be imported for this reason.
     Unsupported(String),
 }
 
@@ -50,11 +50,11 @@ impl<T> SourceTokenValidity<T> {
 
 pub(super) struct ValidSourceToken {
     pub(super) entry: TokenEntry,
-    /// How its renewal differs from the source.
+    /// How its renewal differs from the source's, as the reason of a finding.
     pub(super) renewal_difference: Option<&'static str>,
 }
 
-/// Fails if not even the token's ID can be read.
+/// Reads the token stored under `name`. Fails if its links, such as its ID, cannot be read.
 pub(super) fn read(
     converter: &TokenConverter<'_, '_>,
     namespace: &SourceNamespace,
@@ -74,6 +74,7 @@ pub(super) fn read(
         // Tokens from before Vault 0.5.2 have none, and a cubbyhole needs one.
         entry.accessor = name.chars().rev().take(24).collect();
     }
+
     let mut lease_id = remove_empty_segments(&format!("{path}/{name}"));
     if !namespace.path.is_empty() {
         lease_id = format!("{lease_id}.{}", namespace.id);
@@ -89,8 +90,8 @@ pub(super) fn read(
     if links.id.reveal().is_empty() {
         return Err(ConversionError::skipped("the token has no ID"));
     }
-    let validity = match validate_and_complete(converter, namespace, (name, &links), stored, entry)
-    {
+
+    let validity = match validate_and_complete(converter, namespace, name, &links, stored, entry) {
         Ok(Some(valid)) => SourceTokenValidity::Valid(valid),
         Ok(None) => SourceTokenValidity::Invalid,
         Err(ConversionError::Skipped(reason)) => SourceTokenValidity::Unsupported(reason),
@@ -99,7 +100,6 @@ pub(super) fn read(
     Ok((links, validity))
 }
 
-/// Without empty segments.
 fn remove_empty_segments(path: &str) -> String {
     let segments: Vec<_> = path
         .split('/')
@@ -108,11 +108,12 @@ fn remove_empty_segments(path: &str) -> String {
     segments.join("/")
 }
 
-/// `None`: the source refuses the token.
+/// Fills in the rest of `entry` from `stored` and the token's lease. Returns `None` if the source would refuse the token.
 fn validate_and_complete(
     converter: &TokenConverter<'_, '_>,
     namespace: &SourceNamespace,
-    (name, links): (&str, &SourceTokenLinks),
+    name: &str,
+    links: &SourceTokenLinks,
     mut stored: JsonRecord,
     mut entry: TokenEntry,
 ) -> Result<Option<ValidSourceToken>, ConversionError> {
@@ -123,6 +124,7 @@ fn validate_and_complete(
     let mut lease = lease.unwrap_or_default();
     entry.creation_ttl = stored.take_seconds("ttl")?;
     entry.expires_ms = lease.take_unix_ms("expire_time")?;
+
     let may_never_expire = entry.is_root() && entry.creation_ttl == 0;
     let uses: [i64; 2] = [stored.take("num_uses")?, stored.take("NumUses")?];
     let uses = uses.into_iter().filter(|uses| *uses != 0).min();
@@ -134,11 +136,12 @@ fn validate_and_complete(
         return Ok(None);
     }
     entry.num_uses = uses;
+
     take_properties(&mut stored, &mut entry)?;
     reject_unsupported(stored, namespace, &entry)?;
 
     let mut auth = lease.take_object("auth")?;
-    // The lease is written a moment after the token, whose creation time has whole seconds.
+    // The token's creation time has only whole seconds. The lease, written a moment later, supplies the milliseconds.
     let latest_issued_ms = entry.issued_ms.saturating_add(999);
     entry.issued_ms = lease
         .take_unix_ms("issue_time")?
@@ -147,7 +150,7 @@ fn validate_and_complete(
     entry.ttl = nonzero_or(auth.take_seconds("lease")?, entry.creation_ttl);
     entry.max_ttl = auth.take_seconds("max_ttl")?;
     entry.renewable = auth.take("renewable")?;
-    // A role decides these at each renewal.
+    // For a token with a role, the role determines these at each renewal.
     if entry.role.is_empty() {
         entry.period = nonzero_or(entry.period, auth.take_seconds("period")?);
         entry.explicit_max_ttl = nonzero_or(
@@ -155,6 +158,7 @@ fn validate_and_complete(
             auth.take_seconds("explicit_max_ttl")?,
         );
     }
+
     let mut renewal_difference = None;
     if links.is_wrapping {
         apply_wrap_info(converter, namespace, name, &links.cubbyhole_id, &mut entry)?;
@@ -167,6 +171,7 @@ fn validate_and_complete(
                 renewal::prepare_for_renewal(&mount.target.kind, auth, &mut entry)?;
         }
     }
+
     if !is_storable_path(entry.path.trim_end_matches('/')) {
         return Err(ConversionError::skipped(
             "its creation path is not valid in Strongroom",
@@ -178,12 +183,12 @@ fn validate_and_complete(
     }))
 }
 
-/// `value`, unless it is 0.
+/// Returns `value`, or `fallback` if `value` is 0.
 pub(super) fn nonzero_or(value: u64, fallback: u64) -> u64 {
     if value == 0 { fallback } else { value }
 }
 
-/// The names in camel case are those of early versions.
+/// Moves the token's plain properties from `stored` to `entry`. The names in camel case are those of early versions.
 fn take_properties(stored: &mut JsonRecord, entry: &mut TokenEntry) -> Result<(), ConversionError> {
     let names: [String; 2] = [stored.take("display_name")?, stored.take("DisplayName")?];
     let name = names.into_iter().find(|name| !name.is_empty());
@@ -202,7 +207,7 @@ fn take_properties(stored: &mut JsonRecord, entry: &mut TokenEntry) -> Result<()
     Ok(())
 }
 
-/// Fails if what is left of `stored` restricts the token in a way that Strongroom cannot.
+/// Fails if the remaining fields of `stored` restrict the token in a way that Strongroom cannot enforce.
 fn reject_unsupported(
     mut stored: JsonRecord,
     namespace: &SourceNamespace,

@@ -1,4 +1,4 @@
-//! Leases of secrets. The credentials in their `data` are not copied.
+//! Converts the leases of secrets. The credentials in their `data` are not copied.
 
 use std::collections::HashMap;
 
@@ -17,23 +17,41 @@ use crate::{
     source::{ConversionStatus, json_record::JsonRecord},
 };
 
-/// The stored number of the token type.
+/// The stored number of the batch token type.
 const BATCH_TOKEN_TYPE: u8 = 2;
-/// The system of an engine that has only one.
+/// The name of the external system for an engine that has only one.
 const SINGLE_SYSTEM_NAME: &str = "-";
 
-/// By lease ID, the token that the source's index revokes it with; `None` if that is gone.
-type LeaseOwnerIndex = HashMap<String, Option<usize>>;
+/// The source's index of the token that each lease is revoked with, by lease ID.
+type LeaseOwnerIndex = HashMap<String, IndexedOwner>;
+
+/// The token that the source's index lists a lease under.
+#[derive(Clone, Copy)]
+enum IndexedOwner {
+    /// The token's index in the tree.
+    Token(usize),
+    /// The token no longer exists.
+    Missing,
+}
+
+/// The outcome of binding a lease to its token.
+#[derive(PartialEq, Eq)]
+enum TokenBinding {
+    /// The lease stays valid, with or without a token.
+    Valid,
+    /// The token is invalid or no longer exists, so the lease must be revoked.
+    TokenGone,
+}
 
 struct LeaseConverter<'l, 'j, 'a> {
     token_converter: &'l TokenConverter<'j, 'a>,
     tree: &'l SourceTokenTree<'l>,
     changes: &'l mut AggregatedFindings,
-    /// Read when it is first needed.
+    /// Read on first use.
     owner_index: Option<LeaseOwnerIndex>,
 }
 
-/// After the tokens, which have dealt with their own leases.
+/// Converts the pending leases. It must run after the tokens are sent, which marks the tokens' own leases.
 pub(super) fn convert(
     token_converter: &TokenConverter<'_, '_>,
     tree: &SourceTokenTree<'_>,
@@ -45,6 +63,7 @@ pub(super) fn convert(
         changes,
         owner_index: None,
     };
+
     for namespace in token_converter.namespaces {
         let records = token_converter.folder(namespace, LEASES_PREFIX);
         for id in records.names("") {
@@ -80,18 +99,20 @@ impl LeaseConverter<'_, '_, '_> {
     ) -> Result<ConversionStatus, ConversionError> {
         let mut stored = JsonRecord::parse(value)?;
         if stored.peek("secret").is_none() {
-            // The lease of a token that is gone.
+            // This is the lease of a token that no longer exists.
             return Ok(ConversionStatus::Unneeded);
         }
+
         let local_id = source_id.strip_suffix(&format!(".{}", namespace.id));
         let id = [namespace.path.as_str(), local_id.unwrap_or(source_id)].concat();
         let mount = self.token_converter.mount_containing(&id);
         let mount =
             mount.ok_or_else(|| ConversionError::skipped("its secrets engine is not imported"))?;
         if mount.target.kind == "ssh" {
-            // OTPs are not imported, which their mount reports.
+            // OTPs are not imported, and their mount's converter reports that.
             return Ok(ConversionStatus::Unneeded);
         }
+
         let mut secret = stored.take_object("secret")?;
         let (system, internal) =
             self.convert_internal_data(mount, secret.take_object("internal_data")?)?;
@@ -114,43 +135,47 @@ impl LeaseConverter<'_, '_, '_> {
                 "its ID or its expiry time is not supported",
             ));
         }
+
         let now_ms = self.token_converter.context.now_ms;
         let is_irrevocable = !stored.take::<String>("revokeErr")?.is_empty();
         let is_pending_revocation = is_irrevocable
             || lease.expires_ms <= now_ms
-            || !self.bind_to_token(&mut lease, mount, source_id, stored)?;
+            || self.bind_to_token(&mut lease, mount, source_id, stored)? == TokenBinding::TokenGone;
         if is_pending_revocation {
             lease.ended_ms = Some(now_ms);
-            let reason = "they have expired or lost their token; their credentials are revoked when the import is activated";
+            let reason = "they have expired or lost their token; their credentials are revoked \
+                          when the import is activated";
             self.changes.add(&mount.target.path, "leases", reason);
         }
+
         self.token_converter
             .send(ImportedCredential::Lease(Box::new(lease)))?;
         Ok(ConversionStatus::Converted)
     }
 
-    /// Binds `lease` to its token. Returns `false` if that is gone.
+    /// Binds `lease` to its token, or to the nearest imported ancestor if that token is not imported.
     fn bind_to_token(
         &mut self,
         lease: &mut ImportedLease,
         mount: &SourceMount,
         source_id: &str,
         mut stored: JsonRecord,
-    ) -> Result<bool, ConversionError> {
+    ) -> Result<TokenBinding, ConversionError> {
         let token: Secret = stored.take("client_token")?;
         let is_batch = stored.take::<u8>("token_type")? == BATCH_TOKEN_TYPE
             || ["hvb.", "b."]
                 .iter()
                 .any(|prefix| token.reveal().starts_with(*prefix));
-        // The lease of a batch token is revoked with that token's parent, which only the index names.
+        // The lease of a batch token is revoked with that token's parent, which only the index records.
         let owner = match self.tree.find(token.reveal()) {
             Some(token_index) => Some(token_index),
             None => match self.indexed_owner(source_id)? {
-                Some(owner @ Some(_)) => owner,
+                Some(IndexedOwner::Token(token_index)) => Some(token_index),
                 None if is_batch || token.reveal().is_empty() => None,
-                Some(None) | None => return Ok(false),
+                Some(IndexedOwner::Missing) | None => return Ok(TokenBinding::TokenGone),
             },
         };
+
         let (owner, is_token_skipped) = match owner.map(|token_index| self.tree.status(token_index))
         {
             None | Some(TokenImportStatus::Imported { .. }) => (owner, is_batch),
@@ -158,20 +183,23 @@ impl LeaseConverter<'_, '_, '_> {
                 imported_ancestor: ancestor,
                 ..
             }) => (ancestor, true),
-            Some(TokenImportStatus::Invalid) => return Ok(false),
+            Some(TokenImportStatus::Invalid) => return Ok(TokenBinding::TokenGone),
         };
+
         let owner = owner.and_then(|token_index| self.tree.tokens.get(token_index));
         lease.token = owner.map(|token| token.links.id.clone());
-        // A renewal could outlast the token.
+        // A renewal could extend the lease beyond the lifetime of its token.
         if is_token_skipped && lease.renewable {
             lease.renewable = false;
-            let reason = "their token is a batch token or is not imported; they stay valid until they expire, but cannot be renewed";
+            let reason = "their token is a batch token or is not imported; they stay valid until \
+                          they expire, but cannot be renewed";
             self.changes.add(&mount.target.path, "leases", reason);
         }
-        Ok(true)
+        Ok(TokenBinding::Valid)
     }
 
-    fn indexed_owner(&mut self, source_id: &str) -> Result<Option<Option<usize>>, ImportError> {
+    /// Looks up a lease in the source's index. Returns `None` if it is not listed.
+    fn indexed_owner(&mut self, source_id: &str) -> Result<Option<IndexedOwner>, ImportError> {
         if self.owner_index.is_none() {
             self.owner_index = Some(self.read_owner_index()?);
         }
@@ -192,14 +220,15 @@ impl LeaseConverter<'_, '_, '_> {
                 let owner = name
                     .split('/')
                     .next()
-                    .and_then(|token_name| by_name.get(token_name));
-                index.insert(String::from_utf8_lossy(&id).into_owned(), owner.copied());
+                    .and_then(|token_name| by_name.get(token_name).copied())
+                    .map_or(IndexedOwner::Missing, IndexedOwner::Token);
+                index.insert(String::from_utf8_lossy(&id).into_owned(), owner);
             }
         }
         Ok(index)
     }
 
-    /// The system that the lease is about, and what the mount's engine needs to renew and revoke it.
+    /// Returns the name of the external system that holds the lease's credentials, and the data that the mount's engine needs to renew and revoke it.
     fn convert_internal_data(
         &self,
         mount: &SourceMount,
@@ -212,13 +241,14 @@ impl LeaseConverter<'_, '_, '_> {
                 let role = take_required(&mut data, "role")?;
                 system = data.take("db_name")?;
                 if system.is_empty() {
-                    // Early versions kept it only in the role.
+                    // Early versions stored `db_name` only in the role.
                     let records = self.token_converter.context.source.folder(&mount.folder);
                     let stored = records.get(&format!("role/{role}"))?;
                     let stored =
                         stored.ok_or_else(|| ConversionError::skipped("its role is gone"))?;
                     system = take_required(&mut JsonRecord::parse(&stored)?, "db_name")?;
                 }
+
                 let statements: Vec<String> = data.take("revocation_statements")?;
                 let username = take_required(&mut data, "username")?;
                 internal.insert("username".to_owned(), username.into());

@@ -1,7 +1,6 @@
-//! Service tokens, token roles, cubbyholes, wrapped responses and leases, of all namespaces.
+//! Converts the service tokens, token roles, cubbyholes, wrapped responses and leases of all namespaces.
 //!
-//! Tokens are read twice: first to decide which of them are imported, which depends on their ancestors, and then to send them. A token is
-//! reported by its accessor, never by its ID.
+//! Tokens are read twice: first to decide which of them are imported, which depends on their ancestors, and then to send them. A finding identifies a token by its accessor, never by its ID.
 
 mod cubbyhole_folder;
 mod cubbyholes;
@@ -33,10 +32,10 @@ const TOKENS_PREFIX: &str = "sys/token/id/";
 const LEASES_PREFIX: &str = "sys/expire/id/";
 /// `<token's record name>/<hash>` holds the ID of a lease that is revoked with the token.
 const LEASES_BY_TOKEN_PREFIX: &str = "sys/expire/token/";
-/// Bytes. The server stores paths of up to 4096.
+/// The maximum length of a path, in bytes. The server stores paths of up to 4096 bytes.
 const MAX_PATH_LEN: usize = 3900;
 
-/// The source, as every step here needs it.
+/// The context that all steps of the token conversion share.
 struct TokenConverter<'j, 'a> {
     context: &'j ConversionContext<'a>,
     namespaces: &'j [SourceNamespace],
@@ -44,32 +43,46 @@ struct TokenConverter<'j, 'a> {
     mounts: HashMap<&'j str, &'j SourceMount>,
 }
 
-/// What stays in memory of a token.
+/// The part of a token that stays in memory between the two passes.
 struct SourceToken<'j> {
     namespace: &'j SourceNamespace,
     /// The name of its record: a salted hash of its ID.
     name: &'j str,
     links: SourceTokenLinks,
-    /// Without its entry.
+    /// The token's entry is dropped here, and read again when the token is sent.
     validity: SourceTokenValidity<()>,
 }
 
-/// Differences that many records share, by mount, subject and reason. Each is reported once, with their number.
+/// Differences that many records share. Each is reported once, with the number of records.
 #[derive(Default)]
-struct AggregatedFindings(BTreeMap<(String, &'static str, &'static str), usize>);
+struct AggregatedFindings(BTreeMap<SharedFinding, usize>);
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SharedFinding {
+    mount: String,
+    subject: &'static str,
+    reason: &'static str,
+}
 
 impl AggregatedFindings {
     fn add(&mut self, mount: &str, subject: &'static str, reason: &'static str) {
-        *self
-            .0
-            .entry((mount.to_owned(), subject, reason))
-            .or_default() += 1;
+        let finding = SharedFinding {
+            mount: mount.to_owned(),
+            subject,
+            reason,
+        };
+        *self.0.entry(finding).or_default() += 1;
     }
 
     fn report(self, context: &ConversionContext<'_>) {
-        for ((mount, subject, reason), count) in self.0 {
-            let subject = format!("{subject} ({count})");
-            context.add_finding(FindingEffect::Changed, &mount, &subject, reason);
+        for (finding, count) in self.0 {
+            let subject = format!("{} ({count})", finding.subject);
+            context.add_finding(
+                FindingEffect::Changed,
+                &finding.mount,
+                &subject,
+                finding.reason,
+            );
         }
     }
 }
@@ -86,6 +99,7 @@ pub(crate) fn convert(
             .map(|source_mount| (source_mount.target.path.as_str(), source_mount))
             .collect(),
     };
+
     for namespace in namespaces {
         if let Some(mount) = namespace.built_in_mount("token") {
             roles::convert(&MountJob::new(context, namespace, mount))?;
@@ -98,6 +112,7 @@ pub(crate) fn convert(
             LEASES_BY_TOKEN_PREFIX,
         ]);
     }
+
     let tokens = converter.read_tokens()?;
     let tree = SourceTokenTree::new(&tokens);
     let mut changes = AggregatedFindings::default();
@@ -106,6 +121,7 @@ pub(crate) fn convert(
     }
     cubbyholes::convert(&converter, &tree)?;
     leases::convert(&converter, &tree, &mut changes)?;
+
     changes.report(context);
     context.add_finding(
         FindingEffect::Changed,
@@ -116,7 +132,7 @@ pub(crate) fn convert(
     Ok(())
 }
 
-/// Whether the server can store something under `path`, with a prefix and a name of its own. Otherwise it would refuse the whole import.
+/// Whether the server can store a record under `path`, after adding its own prefix and name. Any other path would make it refuse the whole import.
 fn is_storable_path(path: &str) -> bool {
     let is_name = |segment: &str| !matches!(segment, "" | "..");
     path.len() <= MAX_PATH_LEN
@@ -134,7 +150,7 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
         self.context.source.folder(&prefix)
     }
 
-    /// The imported mount that a full path lies in.
+    /// Returns the imported mount that contains a full path.
     fn mount_containing(&self, path: &str) -> Option<&'j SourceMount> {
         let mut ends = path.match_indices('/');
         ends.find_map(|(index, _)| self.mounts.get(path.get(..=index)?).copied())
@@ -146,7 +162,8 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
     }
 
     fn read_tokens(&self) -> Result<Vec<SourceToken<'j>>, ImportError> {
-        let (mut tokens, mut are_all_read) = (Vec::new(), true);
+        let mut tokens = Vec::new();
+        let mut are_all_read = true;
         for namespace in self.namespaces {
             let folder = self.folder(namespace, TOKENS_PREFIX);
             for name in folder.names("") {
@@ -160,7 +177,8 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
                     Err(ConversionError::Skipped(reason)) => {
                         are_all_read = false;
                         folder.mark(name, ConversionStatus::Reported);
-                        let (mount, subject) = (token_mount_path(namespace), format!("id/{name}"));
+                        let mount = token_mount_path(namespace);
+                        let subject = format!("id/{name}");
                         self.context.add_finding(
                             FindingEffect::NotImported,
                             &mount,
@@ -172,12 +190,14 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
                 }
             }
         }
+
         self.reject_unconfirmed_orphans(&mut tokens, are_all_read)?;
         Ok(tokens)
     }
 
-    /// The source accepts a token whose parent is gone, and its tidy operation makes it an orphan. But a parent that cannot be read is not
-    /// gone, and while the parent's lease remains, the source will revoke the token with that.
+    /// Marks a token whose parent is missing as unsupported, unless it is certain that the parent is gone.
+    ///
+    /// The source accepts a token whose parent is gone, and its tidy operation makes it an orphan. But a parent whose record cannot be read still exists, and as long as the parent's lease exists, the source will revoke the token together with that lease.
     fn reject_unconfirmed_orphans(
         &self,
         tokens: &mut [SourceToken<'_>],
@@ -198,6 +218,7 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
         if by_missing_parent.is_empty() {
             return Ok(());
         }
+
         let mut unconfirmed: Vec<usize> = Vec::new();
         if are_all_read {
             for namespace in self.namespaces {
@@ -213,6 +234,7 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
         } else {
             unconfirmed.extend(by_missing_parent.into_values().flatten());
         }
+
         for index in unconfirmed {
             if let Some(token) = tokens.get_mut(index) {
                 let reason = "its parent is being revoked or cannot be read";
@@ -229,9 +251,10 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
         token: &SourceToken<'_>,
         changes: &mut AggregatedFindings,
     ) -> Result<(), ImportError> {
-        let (namespace, links) = (token.namespace, &token.links);
+        let namespace = token.namespace;
+        let links = &token.links;
         let status = match tree.status(index) {
-            // The source refuses it too, or is about to revoke it.
+            // The source refuses the token too, or is about to revoke it.
             TokenImportStatus::Invalid => ConversionStatus::Unneeded,
             TokenImportStatus::Skipped { reason, .. } => {
                 self.context.add_finding(
@@ -251,6 +274,7 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
                         return Err(ImportError::Damaged(reason.to_owned()));
                     }
                 };
+
                 if let Some(reason) = valid.renewal_difference {
                     let mount = self.mount_containing(&valid.entry.path);
                     let mount = mount.map_or("auth/token/", |owner| owner.target.path.as_str());
@@ -258,9 +282,11 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
                 }
                 let parent = tree.parent(index).map(|owner| owner.links.id.clone());
                 if parent.is_none() && !links.parent.reveal().is_empty() {
-                    let reason = "their parent is gone and the source still accepts them, so they are imported as orphans";
+                    let reason = "their parent is gone and the source still accepts them, so they \
+                                  are imported as orphans";
                     changes.add(&token_mount_path(namespace), "tokens", reason);
                 }
+
                 self.send(ImportedCredential::Token(Box::new(ImportedToken {
                     token: links.id.clone(),
                     parent,
@@ -270,6 +296,7 @@ impl<'j, 'a> TokenConverter<'j, 'a> {
                 ConversionStatus::Converted
             }
         };
+
         self.folder(namespace, TOKENS_PREFIX)
             .mark(token.name, status);
         self.folder(namespace, LEASES_PREFIX)

@@ -1,6 +1,6 @@
-//! What each auth method needs to renew a token, from what the source kept of the login.
+//! Builds the data that each auth method needs to renew a token, from the source's record of the login.
 //!
-//! Only named fields are copied: the source also keeps LDAP passwords and GitHub tokens there.
+//! Only named fields are copied, because the source also stores LDAP passwords and GitHub tokens there.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -9,10 +9,15 @@ use strongroom_kit::{case::Case as _, fields::StringMap};
 
 use crate::{error::ConversionError, source::json_record::JsonRecord};
 
-const NOT_RENEWABLE_REASON: &str = "they stay valid until they expire, but cannot be renewed; their clients must then log in again";
+const NOT_RENEWABLE_REASON: &str = "\
+    they stay valid until they expire, but cannot be renewed; their clients must then log in \
+    again";
 const AZURE_RENEWAL_REASON: &str =
     "if a role has bound_locations, its tokens cannot be renewed; their clients must log in again";
-const GCP_RENEWAL_REASON: &str = "a renewal does not check that the service account or instance still exists; if a role has bound_labels or bound_instance_groups, its tokens cannot be renewed, and their clients must log in again";
+const GCP_RENEWAL_REASON: &str = "\
+    a renewal does not check that the service account or instance still exists; if a role has \
+    bound_labels or bound_instance_groups, its tokens cannot be renewed, and their clients must \
+    log in again";
 const LDAP_RENEWAL_REASON: &str =
     "passwords are not imported, so a renewal looks the user up, which needs binddn or discoverdn";
 
@@ -21,7 +26,7 @@ struct SourceGroupAlias {
     name: String,
 }
 
-/// What the source kept of a login.
+/// The source's record of a login.
 struct SourceLogin<'e> {
     internal_data: JsonRecord,
     /// The name of its entity alias.
@@ -29,7 +34,7 @@ struct SourceLogin<'e> {
     entry: &'e TokenEntry,
 }
 
-/// Completes a renewable `entry` of an auth method of type `kind` from the `auth` of its lease. Returns how its renewal differs.
+/// Completes the renewable `entry` of an auth method from the `auth` field of its lease. Returns how its renewal differs from the source's, if it does.
 pub(super) fn prepare_for_renewal(
     method_type: &str,
     mut auth: JsonRecord,
@@ -41,6 +46,7 @@ pub(super) fn prepare_for_renewal(
         .flatten()
         .map(|group_alias| group_alias.name)
         .collect();
+
     let login = SourceLogin {
         internal_data: auth.take_object("internal_data")?,
         alias_name: auth.take_object("alias")?.take("name")?,
@@ -51,6 +57,7 @@ pub(super) fn prepare_for_renewal(
         entry.group_aliases.clear();
         return Ok(Some(NOT_RENEWABLE_REASON));
     };
+
     entry.internal = internal;
     Ok(match method_type {
         "azure" => Some(AZURE_RENEWAL_REASON),
@@ -70,21 +77,21 @@ impl SourceLogin<'_> {
         self.entry.metadata.get(name).map(String::as_str)
     }
 
-    /// A field of the internal data, or of the metadata, where older versions kept it.
+    /// Returns a nonempty field of the internal data, or of the metadata, where older versions stored it.
     fn field(&self, name: &str) -> Option<&str> {
         let internal = self.internal_data.peek(name).and_then(Value::as_str);
         let value = internal.or_else(|| self.metadata(name));
         value.filter(|value| !value.is_empty())
     }
 
-    /// As auth methods compare them.
+    /// Returns the token's policies in the form in which auth methods compare them at renewal.
     fn joined_policies(&self) -> String {
         let names = self.entry.policies.iter().map(String::as_str);
         let names: Vec<_> = names.filter(|name| *name != "default").collect();
         names.join(",")
     }
 
-    /// `None` if something is missing, and for GitHub, whose tokens Strongroom never renews.
+    /// Returns the token's internal data for renewals. Returns `None` if a required field is missing, and for GitHub, whose tokens Strongroom never renews.
     fn renewal_data(&self, method_type: &str) -> Option<StringMap> {
         let policies = self.joined_policies();
         let policies = policies.as_str();
@@ -124,7 +131,7 @@ impl SourceLogin<'_> {
         }
     }
 
-    /// The role's bounds are checked against `client`. What the source did not keep is empty there, and fits no bound.
+    /// A renewal checks the role's bounds against `client`. Attributes that the source did not store are empty, and match no bound.
     fn cloud_renewal_data(&self, client: &Value, policies: &str) -> Option<StringMap> {
         Some(string_map([
             ("role", self.field("role")?),
@@ -145,11 +152,11 @@ impl SourceLogin<'_> {
         })
     }
 
-    /// `None` without the account's ID, which the source needs for a renewal too.
+    /// Returns `None` without the service account's ID, which the source also needs for a renewal.
     fn gcp_workload(&self) -> Option<Value> {
         let metadata_field = |name: &str| self.metadata(name).unwrap_or_default();
         let account_id = self.metadata("service_account_id")?;
-        // Strongroom takes an account ID to mean that Google has signed the login.
+        // Strongroom treats an account ID as a sign that Google signed the login.
         let is_instance = !metadata_field("instance_id").is_empty();
         let (account_id, project) = if is_instance {
             (account_id, metadata_field("project_id"))
@@ -187,6 +194,7 @@ impl SourceLogin<'_> {
             }
             None => (self.field("instance_id")?, self.field("region")?),
         };
+
         internal.extend(string_map([
             ("account_id", self.field("account_id")?),
             ("instance_id", instance),

@@ -1,4 +1,4 @@
-//! Token roles.
+//! Converts token roles.
 
 use strongroom_api::import;
 use strongroom_kit::addresses;
@@ -9,7 +9,7 @@ use crate::{ImportError, job::MountJob, source::json_record::JsonRecord};
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     job.convert_each("roles/", |name, value| {
         let mut role = JsonRecord::parse(value)?;
-        // Each of these is stored under two names, and the newer one counts.
+        // Each of these settings is stored under two names, and the newer one takes precedence.
         for (old, new) in [
             ("period", "token_period"),
             ("explicit_max_ttl", "token_explicit_max_ttl"),
@@ -22,6 +22,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         let bound_cidrs = if new.is_empty() { old } else { new };
         let bound_cidrs: Vec<_> = bound_cidrs.iter().map(addresses::format_cidr).collect();
         role.set("token_bound_cidrs", bound_cidrs);
+
         let renewable: bool = role.take("renewable")?;
         role.set("renewable", renewable);
         role.copy(&[

@@ -1,4 +1,4 @@
-//! Which tokens are imported, given their ancestors. Linear in their number, and without recursion.
+//! Decides which tokens are imported, given their ancestors. It takes linear time, and does not recurse.
 
 use std::collections::HashMap;
 
@@ -6,15 +6,15 @@ use strongroom_api::import::MAX_TOKEN_ANCESTORS;
 
 use super::{SourceToken, entry::SourceTokenValidity};
 
-/// What becomes of a token.
+/// Whether a token is imported.
 #[derive(Clone, Copy)]
 pub(super) enum TokenImportStatus<'t> {
     Imported {
         ancestor_count: usize,
     },
-    /// It or an ancestor has expired or is being revoked.
+    /// The token or an ancestor has expired or is being revoked.
     Invalid,
-    /// It is valid at the source.
+    /// The token is valid in the source, but cannot be imported.
     Skipped {
         reason: &'t str,
         /// Its nearest ancestor that is imported.
@@ -22,7 +22,7 @@ pub(super) enum TokenImportStatus<'t> {
     },
 }
 
-/// Tokens are named by their position.
+/// The parent relation of all tokens. A token is identified by its index in `tokens`.
 pub(super) struct SourceTokenTree<'t> {
     pub(super) tokens: &'t [SourceToken<'t>],
     by_id: HashMap<&'t str, usize>,
@@ -31,7 +31,7 @@ pub(super) struct SourceTokenTree<'t> {
 
 struct SourceTokenTreeNode<'t> {
     parent: Option<usize>,
-    /// `None`: not visited yet.
+    /// `None` until the token is visited.
     status: Option<TokenImportStatus<'t>>,
     has_children: bool,
 }
@@ -57,18 +57,21 @@ impl<'t> SourceTokenTree<'t> {
         tree
     }
 
-    /// Decides on a token and on its undecided ancestors.
+    /// Determines the status of a token and of its unvisited ancestors.
     fn resolve_status(&mut self, start: usize) {
-        let (mut chain, mut next) = (Vec::new(), Some(start));
+        let mut chain = Vec::new();
+        let mut next = Some(start);
         while let Some(index) = next
             && let Some(node) = self.nodes.get_mut(index)
             && node.status.is_none()
         {
-            // Provisional: a cycle of parents ends here, and stays invalid.
+            // A provisional status: it ends the walk at a cycle of parents, whose tokens stay invalid.
             node.status = Some(TokenImportStatus::Invalid);
             chain.push(index);
             next = node.parent;
         }
+
+        // Walk back down, so that each parent's status is known before its child's.
         let mut parent = next;
         for index in chain.into_iter().rev() {
             let status = self.status_given_parent(index, parent);
@@ -89,6 +92,7 @@ impl<'t> SourceTokenTree<'t> {
             Some(SourceTokenValidity::Unsupported(reason)) => Some(reason.as_str()),
             Some(SourceTokenValidity::Invalid) | None => return TokenImportStatus::Invalid,
         };
+
         let ancestor_count = match parent.map(|parent| self.status(parent)) {
             None => 0,
             Some(TokenImportStatus::Imported { ancestor_count }) => ancestor_count + 1,
@@ -103,9 +107,12 @@ impl<'t> SourceTokenTree<'t> {
                 };
             }
         };
-        let too_deep =
-            (ancestor_count > MAX_TOKEN_ANCESTORS).then_some("it has too many ancestors");
-        match unsupported_reason.or(too_deep) {
+
+        let skip_reason = match unsupported_reason {
+            None if ancestor_count > MAX_TOKEN_ANCESTORS => Some("it has too many ancestors"),
+            reason => reason,
+        };
+        match skip_reason {
             Some(reason) => TokenImportStatus::Skipped {
                 reason,
                 imported_ancestor: parent,
@@ -127,7 +134,7 @@ impl<'t> SourceTokenTree<'t> {
         self.tokens.get(self.nodes.get(index)?.parent?)
     }
 
-    /// Whether a child of it is imported.
+    /// Whether any child of the token is imported.
     pub(super) fn has_children(&self, index: usize) -> bool {
         self.nodes.get(index).is_some_and(|node| node.has_children)
     }

@@ -1,4 +1,4 @@
-//! The database engine: connections, roles and static roles.
+//! Converts the database engine: connections, roles and static roles.
 
 mod rotations;
 #[cfg(test)]
@@ -18,16 +18,36 @@ use crate::{
     source::json_record::{JsonRecord, is_zero},
 };
 
-/// Each kind of statements: its stored name, and its field, which is also the stored name of its legacy form.
-const STATEMENTS: [(&str, &str); 4] = [
-    ("creation", "creation_statements"),
-    ("renewal", "renew_statements"),
-    ("revocation", "revocation_statements"),
-    ("rollback", "rollback_statements"),
+/// The names of one kind of statements of a dynamic role.
+struct StatementNames {
+    /// The stored name of the list of statements.
+    stored: &'static str,
+    /// The request field, which is also the stored name of the legacy form, a single string.
+    field: &'static str,
+}
+
+const STATEMENTS: [StatementNames; 4] = [
+    StatementNames {
+        stored: "creation",
+        field: "creation_statements",
+    },
+    StatementNames {
+        stored: "renewal",
+        field: "renew_statements",
+    },
+    StatementNames {
+        stored: "revocation",
+        field: "revocation_statements",
+    },
+    StatementNames {
+        stored: "rollback",
+        field: "rollback_statements",
+    },
 ];
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     let mut rotations = InFlightRotations::read(job)?;
+
     let mut skipped_connections = BTreeSet::new();
     for name in job.source.names("config/") {
         let path = format!("config/{name}");
@@ -38,6 +58,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             skipped_connections.insert(name);
         }
     }
+
     job.convert_each("role/", |name, json| {
         convert_dynamic_role(
             job,
@@ -70,6 +91,7 @@ fn convert_connection(
             "the plugin {plugin} is not supported"
         )));
     }
+
     for (field, value) in config.take::<Map<String, Value>>("connection_details")? {
         let is_set = !is_zero(&value) && value != "false";
         match field.as_str() {
@@ -82,6 +104,7 @@ fn convert_connection(
             _ => config.set(&field, value),
         }
     }
+
     config.set("plugin_name", plugin);
     let allowed_roles: Vec<String> = config.take("allowed_roles")?;
     config.set("allowed_roles", allowed_roles);
@@ -92,6 +115,7 @@ fn convert_connection(
         "plugin_version",
         "root_credentials_rotate_statements=root_rotation_statements",
     ]);
+
     let schedule_fields = [
         "rotation_period",
         "rotation_policy",
@@ -103,47 +127,49 @@ fn convert_connection(
         .any(|field| config.peek(field).is_some_and(|value| !is_zero(value)));
     config.ignore(&schedule_fields);
     if config.take::<bool>("skip_static_role_import_rotation")? {
-        let reason = "skip_static_role_import_rotation is not supported: creating a static role rotates its password";
+        let reason = "skip_static_role_import_rotation is not supported: creating a static role \
+                      rotates its password";
         job.report_change(&subject, reason);
     }
+
     let fields = config.finish()?;
     let pending_password = rotations.take_root_password(name);
     let stored = job.run_in_engine_uncached(async |cx| {
         import::connection(cx, name, &fields, pending_password)
     })?;
+
     if is_scheduled {
-        let reason = "automatic rotation of the root password is not supported; schedule calls to rotate-root";
+        let reason = "automatic rotation of the root password is not supported; schedule calls to \
+                      rotate-root";
         job.add_finding(FindingEffect::NotImported, &subject, reason);
     }
     if !stored.ignored.is_empty() {
         let names = stored.ignored.join(", ");
         job.report_change(&subject, format!("these fields are ignored: {names}"));
     }
-    if let Some(obstacle) = stored.obstacle {
-        job.add_finding(
-            FindingEffect::Disabled,
-            &subject,
-            describe_obstacle(obstacle),
-        );
+    if let Some(problem) = stored.obstacle {
+        job.add_finding(FindingEffect::Disabled, &subject, describe_problem(problem));
     }
     Ok(())
 }
 
-fn describe_obstacle(obstacle: ConnectionImportProblem) -> String {
+fn describe_problem(problem: ConnectionImportProblem) -> String {
     let message_of = |failure: Failure| failure.to_string().trim().to_owned();
-    match obstacle {
+    match problem {
         ConnectionImportProblem::Invalid(failure) => format!(
-            "{}; it is imported with its password: correct it, or provide the files that it names on each server",
+            "{}; it is imported with its password: correct it, or provide the files that it names \
+             on each server",
             message_of(failure)
         ),
         ConnectionImportProblem::Unenforced(failure) => format!(
-            "{}; it is imported with its password and without allowed_roles: correct it, and set them again",
+            "{}; it is imported with its password and without allowed_roles: correct it, and set \
+             them again",
             message_of(failure)
         ),
     }
 }
 
-/// A role, with the fields that both kinds have. `missing` are the connections that are not imported.
+/// Parses a role and handles the fields that dynamic and static roles share. Fails if its connection is one of `skipped_connections`.
 fn parse_common_role_fields(
     json: &[u8],
     skipped_connections: &BTreeSet<&str>,
@@ -175,10 +201,10 @@ fn convert_dynamic_role(
     mut role: JsonRecord,
 ) -> Result<(), ConversionError> {
     let mut statements = role.take_object("statements")?;
-    // The first versions of the engine misspelled it.
+    // The first versions of the engine stored this field under a misspelled name.
     let mut misspelled: String = statements.take("creation_statments")?;
-    for (kind, field) in STATEMENTS {
-        let mut list: Vec<String> = statements.take(kind)?;
+    for StatementNames { stored, field } in STATEMENTS {
+        let mut list: Vec<String> = statements.take(stored)?;
         let legacy = [statements.take(field)?, std::mem::take(&mut misspelled)];
         if list.is_empty() {
             list.extend(legacy.into_iter().find(|text| !text.is_empty()));
@@ -201,6 +227,7 @@ fn convert_static_role(
     let statements: Vec<String> = role.take_object("statements")?.take("rotation")?;
     role.set("rotation_statements", statements);
     role.ignore(&["default_ttl", "max_ttl"]);
+
     let mut stored = role.take_object("static_account")?;
     for field in ["username", "rotation_schedule"] {
         role.set(field, stored.take::<String>(field)?);
@@ -208,6 +235,7 @@ fn convert_static_role(
     for field in ["rotation_period", "rotation_window"] {
         role.set(field, stored.take_seconds(field)?);
     }
+
     let rotated_ms = stored.take_unix_ms("last_vault_rotation")?;
     let account = StaticAccount {
         password: stored.take("password")?,
@@ -215,6 +243,7 @@ fn convert_static_role(
         rotated_ms,
         due_ms: stored.take_unix_ms("next_vault_rotation")?,
     };
+
     // The parsed form of `rotation_schedule`.
     stored.ignore(&["schedule"]);
     stored.finish()?;

@@ -1,4 +1,4 @@
-//! Password rotations that were in flight: the entries of the source's write-ahead log.
+//! Reads the password rotations that were in flight from the source's write-ahead log (WAL).
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,29 @@ use crate::{
     source::json_record::JsonRecord,
 };
 
-/// The newest password of each connection and static role, which the database may have already.
+/// The newest pending password of each connection and static role. The database may already have it.
 #[derive(Default)]
 pub(super) struct InFlightRotations {
-    /// With the time at which the entry was written.
-    root_passwords: BTreeMap<String, (u64, Secret)>,
-    /// With the time of the rotation before it, and the time at which the entry was written.
-    static_role_passwords: BTreeMap<String, ((u64, u64), Secret)>,
+    /// By connection name. Entries are ordered by the time at which they were written.
+    root_passwords: BTreeMap<String, PendingPassword<u64>>,
+    /// By role name.
+    static_role_passwords: BTreeMap<String, PendingPassword<StaticRotationOrder>>,
+}
+
+/// The password of a WAL entry.
+struct PendingPassword<Order> {
+    /// Greater for a newer entry.
+    order: Order,
+    password: Secret,
+}
+
+/// Orders the WAL entries of a static role. Fields are compared in declaration order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct StaticRotationOrder {
+    /// The time of the rotation that preceded the entry.
+    previous_rotation_ms: u64,
+    /// The time at which the entry was written.
+    created: u64,
 }
 
 impl InFlightRotations {
@@ -33,11 +49,13 @@ impl InFlightRotations {
         let mut entry = JsonRecord::parse(json)?;
         let created: u64 = entry.take("created_at")?;
         let mut data = entry.take_object("data")?;
+
         match entry.take::<String>("type")?.as_str() {
             "rotateRootWALKey" => {
                 let name: String = data.take("ConnectionName")?;
                 if self.root_passwords.contains_key(&name) {
-                    let reason = "several rotations of its password were unfinished, and only the last one is imported; check that it can log in";
+                    let reason = "several rotations of its password were unfinished, and only the \
+                                  last one is imported; check that it can log in";
                     job.add_finding(
                         FindingEffect::NotImported,
                         &format!("config/{name}"),
@@ -52,8 +70,12 @@ impl InFlightRotations {
                 );
             }
             "staticRotationKey" => {
-                let order = (data.take_unix_ms("last_vault_rotation")?, created);
-                let (name, password) = (data.take("role_name")?, data.take("new_password")?);
+                let order = StaticRotationOrder {
+                    previous_rotation_ms: data.take_unix_ms("last_vault_rotation")?,
+                    created,
+                };
+                let name = data.take("role_name")?;
+                let password = data.take("new_password")?;
                 keep_newest(&mut self.static_role_passwords, name, order, password);
             }
             _ => {
@@ -68,27 +90,32 @@ impl InFlightRotations {
     pub(super) fn take_root_password(&mut self, name: &str) -> Option<Secret> {
         self.root_passwords
             .remove(name)
-            .map(|(_, password)| password)
+            .map(|pending| pending.password)
     }
 
-    /// An entry is stale if the role has been rotated since, or if it is that of a failed creation.
+    /// Returns the pending password of a static role, unless its entry is stale: the role has been rotated since, or the entry is from a failed creation of the role.
     pub(super) fn static_role_password(&self, name: &str, rotated_ms: u64) -> Option<Secret> {
-        let ((previous_ms, _), password) = self.static_role_passwords.get(name)?;
-        (*previous_ms != 0 && *previous_ms >= rotated_ms).then(|| password.clone())
+        let pending = self.static_role_passwords.get(name)?;
+        let previous_ms = pending.order.previous_rotation_ms;
+        if previous_ms == 0 || previous_ms < rotated_ms {
+            return None;
+        }
+        Some(pending.password.clone())
     }
 }
 
-fn keep_newest<T: Ord>(
-    passwords: &mut BTreeMap<String, (T, Secret)>,
+/// Records `password` for `name`, unless it is empty or an entry at least as new is recorded.
+fn keep_newest<Order: Ord>(
+    passwords: &mut BTreeMap<String, PendingPassword<Order>>,
     name: String,
-    order: T,
+    order: Order,
     password: Secret,
 ) {
     if !password.reveal().is_empty()
         && passwords
             .get(&name)
-            .is_none_or(|(existing_order, _)| *existing_order < order)
+            .is_none_or(|existing| existing.order < order)
     {
-        passwords.insert(name, (order, password));
+        passwords.insert(name, PendingPassword { order, password });
     }
 }

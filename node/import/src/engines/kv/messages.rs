@@ -1,4 +1,4 @@
-//! The protobuf records of KV version 2. Tags from 400 on are OpenBao's, and attributions are Vault's.
+//! The protobuf records of KV version 2. Tags from 400 on exist only in OpenBao, and attributions only in Vault.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use strongroom_engines::import::{KvActor, KvHistory, KvVersion};
 
 use crate::{error::ConversionError, source::time::Timestamp};
 
-/// Missing versions between those that a secret keeps. Each takes room in its metadata.
+/// The limit on missing versions between a secret's stored versions. Each one takes space in the imported metadata.
 const MAX_GAPS: u64 = 10_000;
 
 #[derive(Message)]
@@ -16,7 +16,7 @@ pub(super) struct KvConfigProto {
     pub(super) max_versions: u32,
     #[prost(bool, tag = "2")]
     pub(super) cas_required: bool,
-    /// Negative: versions are never deleted by time.
+    /// A duration. If it is negative, versions are never deleted by age.
     #[prost(message, optional, tag = "3")]
     pub(super) delete_version_after: Option<Timestamp>,
     #[prost(bool, tag = "400")]
@@ -116,13 +116,13 @@ impl From<KvVersionProto> for KvVersion {
 }
 
 impl KvMetadataProto {
-    /// The number of the first version that it keeps.
+    /// Returns the number of the oldest stored version, or of the next version if none is stored.
     pub(super) fn first_version(&self) -> u64 {
         let first = self.versions.keys().next().copied();
         first.unwrap_or(self.current_version.saturating_add(1))
     }
 
-    /// A version that is missing after the first one counts as destroyed.
+    /// Converts the metadata. A version that is missing after the first stored one counts as destroyed.
     pub(super) fn into_history(mut self) -> Result<KvHistory, ConversionError> {
         let numbers = self.first_version()..=self.current_version;
         let is_valid = |number: &u64| *number > 0 && numbers.contains(number);
@@ -130,6 +130,7 @@ impl KvMetadataProto {
         if !self.versions.keys().all(is_valid) || span > self.versions.len() as u64 + MAX_GAPS {
             return Err(ConversionError::skipped("its version numbers are invalid"));
         }
+
         let created = self.created.map_or(0, Timestamp::to_millis);
         let versions = numbers.map(|number| match self.versions.remove(&number) {
             Some(version) => KvVersion::from(version),
@@ -140,6 +141,7 @@ impl KvMetadataProto {
             },
         });
         let versions = versions.collect();
+
         let delete_after_ms = self.delete_version_after.map_or(0, Timestamp::to_millis);
         Ok(KvHistory {
             versions,

@@ -1,4 +1,4 @@
-//! KV mounts of both versions. Values are carried over byte for byte.
+//! Converts KV mounts of both versions. Values are copied byte for byte.
 
 mod messages;
 #[cfg(test)]
@@ -10,9 +10,9 @@ use strongroom_kit::{StorageWrite, ZeroizingVec};
 
 use crate::{ImportError, error::ConversionError, job::MountJob};
 
-/// Bytes of a storage path after `logical/<uuid>/`.
+/// The maximum length, in bytes, of a storage path after `logical/<uuid>/`.
 const MAX_PATH_LEN: usize = 4096 - 45;
-/// Bytes of a Raft entry that a value cannot use: its path, and the overhead of encryption.
+/// The bytes of a Raft entry that are reserved for the value's path and the overhead of encryption.
 const ENTRY_OVERHEAD_BYTES: usize = 8 << 10;
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
@@ -44,13 +44,14 @@ fn check_name(name: &str, max_len: usize) -> Result<(), ConversionError> {
         .any(|segment| matches!(segment, "" | "." | ".."));
     if has_invalid_segment || name.contains(char::is_control) {
         return Err(ConversionError::skipped(
-            "its path has a control character, or an empty, `.` or `..` segment; copy the secret to another path",
+            "its path has a control character, or an empty, `.` or `..` segment; copy the secret \
+             to another path",
         ));
     }
     Ok(())
 }
 
-/// In an attempt: sends the data of a secret, if a cluster can store them.
+/// In an attempt: sends the data of a secret. Fails if it is too large for any cluster to store.
 fn put_secret_data(
     job: &MountJob<'_, '_>,
     subject: &str,
@@ -65,7 +66,8 @@ fn put_secret_data(
     if size > 1 << 20 {
         job.report_change(
             subject,
-            "it is imported, but writing it again may exceed the default max_entry_size of 1 MiB; raise that setting",
+            "it is imported, but writing it again may exceed the default max_entry_size of 1 MiB; \
+             raise that setting",
         );
     }
     job.put(write);

@@ -1,6 +1,6 @@
-//! KV version 2.
+//! Converts KV version 2.
 //!
-//! Each version is an attempt of its own, so memory does not grow with a secret's history. The metadata, which makes them readable, is last.
+//! Each version is converted in its own attempt, so memory use does not grow with a secret's history. The metadata, which makes the versions readable, is written last.
 
 use std::collections::BTreeSet;
 
@@ -19,16 +19,17 @@ use crate::{
     source::json_record::JsonRecord,
 };
 
-/// Leaves room for the folder and the number of a version.
+/// The maximum length of a secret's name. It leaves room in the storage path for the folder and the number of a version.
 const MAX_NAME_LEN: usize = MAX_PATH_LEN - 20;
 
 struct Kv2Converter<'c, 'j, 'a> {
     job: &'c MountJob<'j, 'a>,
-    /// The folder of version 2, with a trailing slash.
+    /// The folder that holds the records of version 2, with a trailing slash.
     folder: String,
     salt: ZeroizingVec,
     /// Secrets of version 1 that an unfinished upgrade has not moved yet.
     not_upgraded: BTreeSet<&'a str>,
+    /// Whether any imported secret records who wrote it. It becomes `record_attribution`.
     has_attribution: bool,
 }
 
@@ -47,12 +48,14 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
         not_upgraded: not_upgraded.collect(),
         has_attribution: false,
     };
+
     let mut all_imported = true;
     for encrypted_name in records.names("metadata/") {
         all_imported &= converter.convert_secret(&format!("{folder}metadata/{encrypted_name}"))?;
     }
     converter.finish_upgrade()?;
     converter.convert_config()?;
+
     if !all_imported {
         let reason = "it may belong to a secret that was not imported";
         job.report_remaining(
@@ -61,7 +64,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             reason,
         );
     }
-    // What hides the names in storage, and data that no metadata names: a crash has left them, and the source cannot read them either.
+
+    // The salt and the key that hide names in storage are not needed. Neither is version data that no metadata refers to: a crash left it behind, and the source cannot read it either.
     records.mark_unneeded(&[
         "archive/metadata",
         "policy/metadata",
@@ -72,7 +76,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     Ok(())
 }
 
-/// Where the data of a version are, below the folder of version 2.
+/// Returns the source's path of a version's data, relative to the folder of version 2.
 pub(super) fn version_path(salt: &[u8], name: &str, number: u64) -> String {
     let id = format!("{name}|{number}");
     let mut hash = hex::encode(Sha256::digest([salt, id.as_bytes()].concat()));
@@ -90,6 +94,7 @@ impl Kv2Converter<'_, '_, '_> {
             .as_ref()
             .map_or(path, |decoded_metadata| decoded_metadata.name.as_str());
         let name = name.to_owned();
+
         let checked = job.attempt(&name, || {
             job.mark_consumed(path);
             let metadata = decoded?;
@@ -97,8 +102,8 @@ impl Kv2Converter<'_, '_, '_> {
             if metadata.encoded_len() < stored.len() {
                 job.report_change(&name, "metadata fields that are not known were dropped");
             }
-            let (first_version, stored_version_count) =
-                (metadata.first_version(), metadata.versions.len());
+            let first_version = metadata.first_version();
+            let stored_version_count = metadata.versions.len();
             let history = metadata.into_history()?;
             if history.versions.len() > stored_version_count {
                 job.report_change(&name, "gaps in its history are shown as destroyed versions");
@@ -108,9 +113,14 @@ impl Kv2Converter<'_, '_, '_> {
         let Some((first_version, mut history)) = checked else {
             return Ok(false);
         };
+
         for (number, version) in (first_version..=u64::MAX).zip(&mut history.versions) {
-            version.destroyed = version.destroyed || !self.convert_version(&name, number)?;
+            if !version.destroyed {
+                let has_data = self.convert_version(&name, number)?;
+                version.destroyed = !has_data;
+            }
         }
+
         let has_attribution = job.attempt(&name, || {
             job.mark_consumed(path);
             // The upgrade was interrupted after it had copied this secret.
@@ -124,7 +134,7 @@ impl Kv2Converter<'_, '_, '_> {
         Ok(has_attribution.is_some())
     }
 
-    /// Converts the data of a version. Returns whether it has any.
+    /// Converts the data of a version. Returns whether any data was imported.
     fn convert_version(&self, name: &str, number: u64) -> Result<bool, ImportError> {
         let job = self.job;
         let path = format!("{}{}", self.folder, version_path(&self.salt, name, number));
@@ -142,8 +152,10 @@ impl Kv2Converter<'_, '_, '_> {
         Ok(has_data == Some(true))
     }
 
+    /// Imports each secret that the upgrade from KV version 1 has not moved, as a history of one version.
     fn finish_upgrade(&self) -> Result<(), ImportError> {
-        let (job, now_ms) = (self.job, self.job.context.now_ms);
+        let job = self.job;
+        let now_ms = job.context.now_ms;
         for &name in &self.not_upgraded {
             job.convert_record(name, |data| {
                 check_name(name, MAX_NAME_LEN)?;
@@ -183,7 +195,8 @@ impl Kv2Converter<'_, '_, '_> {
         if converted.is_some() {
             return Ok(());
         }
-        // No version is pruned or overwritten unawares until the operator has decided.
+
+        // The configuration was not imported. Use the strictest settings, so that no version is pruned or overwritten by accident until the operator writes it again.
         let strict = KvConfigProto {
             max_versions: u32::MAX,
             cas_required: true,

@@ -1,4 +1,4 @@
-//! ACME settings, accounts with their certificates, and external account bindings.
+//! Converts ACME settings, accounts with their certificates, and external account bindings.
 
 use std::collections::HashMap;
 
@@ -18,6 +18,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     job.convert_record("config/acme", |json| {
         convert_settings(job, JsonRecord::parse(json)?)
     })?;
+
     let last_expiries = convert_certificates(job)?;
     for id in job
         .source
@@ -30,6 +31,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             job.run_in_engine_uncached(async |cx| import::acme_account(cx, id, new_account))
         })?;
     }
+
     job.convert_each("acme/eab/", |id, json| {
         let mut binding = JsonRecord::parse(json)?;
         let key = take_base64_bytes(&mut binding, "private-bytes")?;
@@ -41,7 +43,8 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
             import::acme_binding(cx, id, &key, &directory, created_ms)
         })
     })?;
-    // An index of the accounts, and the queue of challenges.
+
+    // An index of the accounts, and the queue of challenges to validate.
     job.source
         .mark_unneeded(&["acme/account-thumbprints/", "acme/validations/"]);
     Ok(())
@@ -56,7 +59,7 @@ fn convert_settings(job: &MountJob<'_, '_>, mut config: JsonRecord) -> Result<()
         "eab_policy_name=eab_policy",
         "enabled",
     ]);
-    // The stored name does end with `=`. An empty list allows nothing, unlike the default.
+    // The stored name really ends with `=`. Both lists are always sent: an empty list allows nothing, unlike the default.
     for name in ["allowed_issuers=", "allowed_roles"] {
         let allowed: Vec<String> = config.take(name)?;
         config.set(name.trim_end_matches('='), allowed);
@@ -68,7 +71,7 @@ fn convert_settings(job: &MountJob<'_, '_>, mut config: JsonRecord) -> Result<()
     job.run_in_engine(async |cx| import::acme_settings(cx, &fields).await)
 }
 
-/// Converts the records below the accounts. Returns when the last certificate of each account expires.
+/// Converts the records below the accounts. Returns the latest certificate expiry of each account, in seconds since the Unix epoch.
 fn convert_certificates<'a>(job: &MountJob<'_, 'a>) -> Result<HashMap<&'a str, i64>, ImportError> {
     let mut last_expiries = HashMap::<&str, i64>::new();
     for name in job.source.names(ACCOUNTS_PREFIX) {
@@ -77,10 +80,10 @@ fn convert_certificates<'a>(job: &MountJob<'_, 'a>) -> Result<HashMap<&'a str, i
             continue;
         };
         if rest.starts_with("orders/") || rest.starts_with("authorizations/") {
-            // A client starts a new order.
+            // Orders are not imported: the client starts a new one.
             job.source.mark(&path, ConversionStatus::Unneeded);
         } else if rest.starts_with("certs/") {
-            // `rest` is also the path of the certificate, unless tidy has removed that.
+            // `rest` is also the storage path of the certificate, unless tidy has removed it.
             let Some(der) = job.source.get(rest)? else {
                 job.source.mark(&path, ConversionStatus::Unneeded);
                 continue;
@@ -108,6 +111,7 @@ fn parse_account(
         }
         None => None,
     };
+
     let recorded_expiry =
         i64::try_from(stored.take_unix_ms("account-max-cert-expiry")? / 1000).ok();
     let new_account = AcmeAccount {
@@ -120,6 +124,7 @@ fn parse_account(
         binding,
         last_expiry: last_expiry.max(recorded_expiry.filter(|seconds| *seconds != 0)),
     };
+
     stored.ignore(&["terms-of-service-agreed"]);
     stored.finish()?;
     Ok(new_account)

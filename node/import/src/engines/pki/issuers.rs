@@ -1,4 +1,4 @@
-//! Keys and issuers, their defaults and their CRL numbers.
+//! Converts PKI keys and issuers, their defaults and their CRL numbers.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,7 @@ use crate::{ImportError, error::ConversionError, job::MountJob, source::json_rec
 const LEGACY_BUNDLE_PATH: &str = "config/ca_bundle";
 const MIGRATION_LOG_PATH: &str = "config/legacyMigrationBundleLog";
 
+// Bits of an issuer's stored `usage`.
 const CRL_SIGNING: u64 = 4;
 const OCSP_SIGNING: u64 = 8;
 const USAGES: [(u64, &str); 3] = [
@@ -18,9 +19,9 @@ const USAGES: [(u64, &str); 3] = [
     (CRL_SIGNING, "crl-signing"),
     (OCSP_SIGNING, "ocsp-signing"),
 ];
-/// By their stored number.
+/// The values of `leaf_not_after_behavior`, indexed by their stored number.
 const NOT_AFTER_BEHAVIORS: [&str; 4] = ["err", "truncate", "permit", "always_enforce_err"];
-/// Each turns off a check of the certificates that an issuer signs.
+/// Issuer flags that each turn off a check of the certificates that the issuer signs.
 const CHECK_SWITCHES: [&str; 4] = [
     "disable_critical_extension_checks",
     "disable_name_checks",
@@ -29,8 +30,9 @@ const CHECK_SWITCHES: [&str; 4] = [
 ];
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<PkiMountImport, ImportError> {
-    let mut authorities = PkiMountImport::default();
+    let mut mount_import = PkiMountImport::default();
     let numbers = read_crl_numbers(job)?;
+
     job.convert_each("config/key/", |id, json| {
         let mut key = JsonRecord::parse(json)?;
         let name: String = key.take("name")?;
@@ -42,34 +44,37 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<PkiMountImport, ImportEr
         }
         key.ignore(&["id", "public_key"]);
         key.finish()?;
-        job.run_in_engine(async |cx| authorities.add_key(cx, id, &name, private_key.reveal()))
+        job.run_in_engine(async |cx| mount_import.add_key(cx, id, &name, private_key.reveal()))
     })?;
+
     job.convert_each("config/issuer/", |id, json| {
         let mut new_issuer = parse_issuer(job, id, JsonRecord::parse(json)?)?;
         new_issuer.crl_number = numbers.get(id).copied().unwrap_or(0);
-        job.run_in_engine(async |cx| authorities.add_issuer(cx, new_issuer))
+        job.run_in_engine(async |cx| mount_import.add_issuer(cx, new_issuer))
     })?;
+
     job.convert_record("config/keys", |json| {
-        authorities.set_default_key(&JsonRecord::parse(json)?.take::<String>("default")?);
+        mount_import.set_default_key(&JsonRecord::parse(json)?.take::<String>("default")?);
         Ok(())
     })?;
     job.convert_record("config/issuers", |json| {
         let mut config = JsonRecord::parse(json)?;
         let id: String = config.take("default")?;
-        authorities.set_default_issuer(&id, config.take("default_follows_latest_issuer")?);
+        mount_import.set_default_issuer(&id, config.take("default_follows_latest_issuer")?);
         Ok(())
     })?;
+
     if job.source.contains(MIGRATION_LOG_PATH) {
-        // The bundle has become a key and issuers, which may have been deleted since.
+        // The source has migrated the bundle to a key and issuers, which may have been deleted since.
         job.source
             .mark_unneeded(&[LEGACY_BUNDLE_PATH, MIGRATION_LOG_PATH]);
     } else {
-        convert_legacy_bundle(job, &mut authorities)?;
+        convert_legacy_bundle(job, &mut mount_import)?;
     }
-    Ok(authorities)
+    Ok(mount_import)
 }
 
-/// The next CRL number of each issuer. Its complete and delta CRLs share one sequence.
+/// Returns the next CRL number of each issuer, by ID. An issuer's complete and delta CRLs share one sequence.
 fn read_crl_numbers(job: &MountJob<'_, '_>) -> Result<BTreeMap<String, u64>, ImportError> {
     let mut highest = BTreeMap::<String, u64>::new();
     for path in ["crls/config", "unified-crls/config"] {
@@ -94,11 +99,12 @@ fn parse_issuer(
 ) -> Result<ImportedPkiIssuer, ConversionError> {
     let subject = format!("config/issuer/{id}");
     let mut usage_bits: u64 = stored.take("usage")?;
-    // The first version had no bit for OCSP.
+    // The first version of the record had no bit for OCSP.
     if stored.take::<u64>("version")? == 0 && usage_bits & CRL_SIGNING != 0 {
         usage_bits |= OCSP_SIGNING;
     }
     let usage = USAGES.iter().filter(|(bit, _)| usage_bits & bit != 0);
+
     let behavior = NOT_AFTER_BEHAVIORS
         .get(stored.take::<usize>("not_after_behavior")?)
         .copied()
@@ -114,6 +120,7 @@ fn parse_issuer(
             job.report_change(&subject, format!("{switch} is not supported"));
         }
     }
+
     let revoked_ms = take_revocation_ms(&mut stored)?;
     let is_revoked: bool = stored.take("revoked")?;
     let new_issuer = ImportedPkiIssuer {
@@ -129,13 +136,14 @@ fn parse_issuer(
         urls: settings::url_fields(stored.take_object("aia_uris")?)?,
         crl_number: 0,
     };
-    // These follow from the certificates and keys.
+
+    // These are derived from the certificates and keys.
     stored.ignore(&["id", "key_id", "last_modified", "serial_number"]);
     stored.finish()?;
     Ok(new_issuer)
 }
 
-/// The name of Go's `x509.SignatureAlgorithm`; empty for the default.
+/// Returns the name of a value of Go's `x509.SignatureAlgorithm`: empty for the default, and `None` if it is not supported.
 fn signature_algorithm(number: u64) -> Option<&'static str> {
     Some(match number {
         0 => "",
@@ -153,10 +161,10 @@ fn signature_algorithm(number: u64) -> Option<&'static str> {
     })
 }
 
-/// The one CA of a mount that the source has not migrated. It may lack its certificate, if a CSR is pending.
+/// Converts the single CA of a mount that the source has not migrated to issuers. The bundle has no certificate while a CSR is pending.
 fn convert_legacy_bundle(
     job: &MountJob<'_, '_>,
-    authorities: &mut PkiMountImport,
+    mount_import: &mut PkiMountImport,
 ) -> Result<(), ImportError> {
     let bundle = job.convert_record(LEGACY_BUNDLE_PATH, |json| {
         let mut bundle = JsonRecord::parse(json)?;
@@ -169,14 +177,16 @@ fn convert_legacy_bundle(
     let Some((key, chain)) = bundle else {
         return Ok(());
     };
+
     job.attempt(LEGACY_BUNDLE_PATH, || {
         job.run_in_engine(async |cx| {
             let id = random::uuid()?;
-            authorities.add_key(cx, &id, "", key.reveal())?;
-            authorities.set_default_key(&id);
+            mount_import.add_key(cx, &id, "", key.reveal())?;
+            mount_import.set_default_key(&id);
             Ok(())
         })
     })?;
+
     for (index, certificate) in chain.iter().enumerate() {
         let is_repeated = chain
             .iter()
@@ -195,9 +205,9 @@ fn convert_legacy_bundle(
                     leaf_not_after_behavior: "err",
                     ..ImportedPkiIssuer::default()
                 };
-                authorities.add_issuer(cx, new_issuer)?;
+                mount_import.add_issuer(cx, new_issuer)?;
                 if index == 0 {
-                    authorities.set_default_issuer(&id, false);
+                    mount_import.set_default_issuer(&id, false);
                 }
                 Ok(())
             })

@@ -1,4 +1,4 @@
-//! The PKI engine.
+//! Converts the PKI engine.
 //!
 //! Invariant: if a revocation is not converted, the mount publishes no CRL and no OCSP response.
 
@@ -19,7 +19,7 @@ use crate::{
 };
 
 pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
-    // Before the issuers, whose CRLs each change of a setting would renew.
+    // Settings come before the issuers, because each change of a setting would rebuild the issuers' CRLs.
     settings::convert(job)?;
     job.convert_each("role/", |name, json| roles::convert(job, name, json))?;
     let reason = "CEL roles are not supported; replace it with a role";
@@ -27,13 +27,13 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     convert_certificates(job, issuers::convert(job)?)?;
     acme::convert(job)?;
     job.source.mark_unneeded(&[
-        // Signed CRLs, and the changes since them: CRLs are built from the revocations.
+        // Signed CRLs and the logs of later changes. CRLs are rebuilt from the revocations.
         "crl",
         "crls/",
         "delta-wal/",
         "unified-crls/",
         "unified-delta-wal/",
-        // Copies of the default issuer from before a mount could have several.
+        // Copies of the default issuer from before a mount could have several issuers.
         "ca",
         "config/ca_bundle.bak",
         // Automatic tidy starts a new interval.
@@ -56,18 +56,21 @@ fn convert_certificates(
         })
     })?;
     if !has_all_revocations {
-        let reason = "a revocation is not imported, so no issuer signs CRLs or OCSP responses; revoke that certificate again, then add \
-                      crl-signing and ocsp-signing to the usage of each issuer";
+        let reason = "a revocation is not imported, so no issuer signs CRLs or OCSP responses; \
+                      revoke that certificate again, then add crl-signing and ocsp-signing to the \
+                      usage of each issuer";
         job.add_finding(FindingEffect::Disabled, "crl", reason);
     }
+
     if issuers.orphans() > 0 {
         let reason = format!(
-            "the issuers of {} revoked certificates are not in the mount; they are on the default issuer's CRL, and stay there if their \
-             issuer is imported later",
+            "the issuers of {} revoked certificates are not in the mount; they are on the default \
+             issuer's CRL, and stay there if their issuer is imported later",
             issuers.orphans()
         );
         job.add_finding(FindingEffect::Changed, "revoked/", reason);
     }
+
     job.convert_each("certs/", |_, der| {
         job.run_in_engine_uncached(async |cx| issuers.add_certificate(cx, der))
     })?;
@@ -77,7 +80,7 @@ fn convert_certificates(
     Ok(())
 }
 
-/// Takes the revocation time of a certificate or an issuer. It is never 0.
+/// Takes the revocation time of a certificate or an issuer, in milliseconds since the Unix epoch. The result is never 0.
 fn take_revocation_ms(entry: &mut JsonRecord) -> Result<u64, ConversionError> {
     let seconds: u64 = entry.take("revocation_time")?;
     Ok(match entry.take_unix_ms("revocation_time_utc")? {

@@ -1,4 +1,4 @@
-//! Roles, with the forms that older versions stored.
+//! Converts PKI roles, including the forms that older versions stored.
 
 use std::net::IpAddr;
 
@@ -8,7 +8,7 @@ use strongroom_kit::duration;
 
 use crate::{error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
-/// Each is false if a role is older than the field, whatever the default of new roles is.
+/// Boolean fields that are false in a role that predates them, whatever the default for new roles is.
 const FLAGS: [&str; 21] = [
     "allow_any_name",
     "allow_bare_domains",
@@ -50,6 +50,7 @@ pub(super) fn convert(
         let is_set: Option<bool> = role.take_optional(field)?;
         role.set(field, is_set.unwrap_or(true));
     }
+
     // A source without this field does not let a request choose the start of the validity period.
     role.set("not_before_bound", "forbid");
     role.copy_nonzero(&[
@@ -76,23 +77,26 @@ pub(super) fn convert(
         "signature_bits",
         "street_address",
     ]);
+
     convert_legacy_lists(&mut role)?;
     convert_legacy_ttl(&mut role, "ttl", "lease")?;
     convert_legacy_ttl(&mut role, "max_ttl", "lease_max")?;
     let backdating = role.take_seconds("not_before_duration")?;
     role.set("not_before_duration", backdating);
+
     let networks: Vec<Value> = role.take("allowed_ip_sans_cidr")?;
     let networks: Option<Vec<String>> = networks.iter().map(ip_net_to_cidr).collect();
     let networks =
         networks.ok_or_else(|| ConversionError::skipped("allowed_ip_sans_cidr is malformed"))?;
     role.set("allowed_ip_sans_cidr", networks);
-    // No metadata is stored, and a role signs no CA.
+
+    // Strongroom stores no certificate metadata, and a role never signs a CA certificate.
     role.ignore(&["no_store_metadata", "MaxPathLength"]);
     job.write_endpoint_uncached(&format!("roles/{name}"), &role.finish()?)?;
     Ok(())
 }
 
-/// The lists that were once texts with commas. The text takes precedence.
+/// Converts the lists that older versions stored as comma-separated strings. The string takes precedence over the list.
 fn convert_legacy_lists(role: &mut JsonRecord) -> Result<(), ConversionError> {
     let mut base_domain: Option<String> = role.take_optional("allowed_base_domain")?;
     for field in ["allowed_domains", "key_usage", "organization", "ou"] {
@@ -101,17 +105,19 @@ fn convert_legacy_lists(role: &mut JsonRecord) -> Result<(), ConversionError> {
         if !legacy.is_empty() {
             list = legacy.split(',').map(str::to_owned).collect();
         }
-        if field == "allowed_domains" {
-            let base = base_domain.take();
-            let base = base.filter(|base| !base.is_empty() && !list.contains(base));
-            list.extend(base);
+        if field == "allowed_domains"
+            && let Some(domain) = base_domain.take()
+            && !domain.is_empty()
+            && !list.contains(&domain)
+        {
+            list.push(domain);
         }
         role.set(field, list);
     }
     Ok(())
 }
 
-/// A TTL was once a text under the name of its field, and before that under the name `oldest`.
+/// Converts a TTL. Older versions stored it as a string under `field`, and the oldest under `oldest_field`.
 fn convert_legacy_ttl(
     role: &mut JsonRecord,
     field: &str,
@@ -129,7 +135,7 @@ fn convert_legacy_ttl(
     Ok(())
 }
 
-/// The CIDR notation of Go's `net.IPNet`.
+/// Converts the JSON form of Go's `net.IPNet` to CIDR notation.
 fn ip_net_to_cidr(stored: &Value) -> Option<String> {
     let address: IpAddr = stored.get("IP")?.as_str()?.parse().ok()?;
     let mask = BASE64_STANDARD.decode(stored.get("Mask")?.as_str()?).ok()?;

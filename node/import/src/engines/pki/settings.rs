@@ -1,4 +1,4 @@
-//! `config/urls`, `config/cluster`, `config/crl` and `config/auto-tidy`.
+//! Converts `config/urls`, `config/cluster`, `config/crl` and `config/auto-tidy`.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     Ok(())
 }
 
-/// The URLs of a mount or of an issuer.
+/// Returns the request fields for the URLs of a mount or of an issuer.
 pub(super) fn url_fields(mut urls: JsonRecord) -> Result<RequestFields, ConversionError> {
     urls.copy_nonzero(&[
         "crl_distribution_points",
@@ -60,6 +60,7 @@ fn crl_fields(
         "ocsp_disable",
         "ocsp_expiry",
     ]);
+
     for field in [
         "cross_cluster_revocation",
         "unified_crl",
@@ -100,9 +101,10 @@ fn auto_tidy_fields(mut config: JsonRecord) -> Result<RequestFields, ConversionE
         "revoked_safety_buffer",
         "safety_buffer",
     ])?;
+
     let pause = Duration::from_nanos(config.take("pause_duration")?);
     config.set("pause_duration", duration::format_go(pause));
-    // There are no such records to tidy.
+    // Strongroom has no such records to tidy.
     config.ignore(&["tidy_cert_metadata", "tidy_cmpv2_nonce_store"]);
     config.finish()
 }
