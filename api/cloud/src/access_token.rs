@@ -25,13 +25,13 @@ use zeroize::Zeroizing;
 
 use crate::source::CredentialsError::{self, Misconfigured, Unavailable};
 
-/// Of a credential file or a token endpoint's response, in bytes.
+/// The size limit of a credential file and of a token endpoint's response.
 const MAX_INPUT_BYTES: usize = 64 << 10;
 /// A token is replaced this long before it expires, or after half of its lifetime if that is later.
 const EARLY_REFRESH: Duration = Duration::from_secs(5 * 60);
 /// A token is not used when it has less time left.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(15);
-/// Seconds, for a response that states no lifetime.
+/// The lifetime of a token whose response states none.
 const DEFAULT_LIFETIME_SECS: u64 = 5 * 60;
 /// Outside a cloud, every attempt to reach its metadata service waits for the connection timeout.
 const METADATA_RETRY: Retry = Retry {
@@ -59,7 +59,7 @@ impl AccessToken {
         }
     }
 
-    /// The token.
+    /// The token's text, for an `Authorization` header.
     #[must_use]
     pub fn reveal(&self) -> &str {
         self.secret.reveal()
@@ -72,7 +72,7 @@ impl AccessToken {
 
     fn max_ages(&self) -> CacheMaxAges {
         if let Some(invalidated) = self.invalidated_at.get() {
-            // Only a token that was fetched since.
+            // Accept only a token that was fetched after the invalidation.
             let age = invalidated.elapsed();
             return CacheMaxAges {
                 fresh: age,
@@ -97,7 +97,7 @@ pub(crate) fn fingerprint(parts: &[&str]) -> String {
     hex::encode(hash.finalize())
 }
 
-/// The token that is cached for `key`, or else that of `fetch`. If an early refresh fails, the old token is used until it expires.
+/// Returns the token that is cached for `key`, or else runs `fetch`. If an early refresh fails, the old token is used until it expires.
 pub(crate) async fn get_or_fetch(
     key: &[&str],
     fetch: impl Future<Output = Result<AccessToken, CredentialsError>>,
@@ -108,7 +108,7 @@ pub(crate) async fn get_or_fetch(
     };
     let key = fingerprint(key);
     let cached_token = TOKEN_CACHE.get_fresh(&key, max_age(Duration::MAX));
-    // Without one, callers share the token that the first of them fetches.
+    // If no token is cached, concurrent callers share the one that the first of them fetches.
     let max_ages = cached_token.map_or(max_age(EXPIRY_MARGIN), |token| token.max_ages());
     TOKEN_CACHE.get_or_fetch(&key, max_ages, fetch).await
 }
@@ -147,7 +147,8 @@ pub(crate) async fn fetch_with_grant(
 ) -> Result<AccessToken, CredentialsError> {
     let fields = fields.iter().filter(|(_, value)| !value.is_empty());
     let form = Serializer::new(String::new()).extend_pairs(fields).finish();
-    let (trust, content_type) = (ServerTrust::default(), "application/x-www-form-urlencoded");
+    let trust = ServerTrust::default();
+    let content_type = "application/x-www-form-urlencoded";
     let request = OutboundRequest::post(url, &trust, content_type, form.into_bytes().into());
     let response: TokenResponse = fetch_json(source, request.with_retry(Retry::DEFAULT)).await?;
     Ok(response.into_access_token(now))
@@ -168,7 +169,7 @@ pub(crate) async fn fetch_from_metadata(
     Ok(response.into_access_token(now))
 }
 
-/// The JSON response of a service that issues credentials.
+/// Sends a request to a service that issues credentials, and parses its JSON response.
 pub(crate) async fn fetch_json<T: DeserializeOwned>(
     source: &str,
     request: OutboundRequest<'_>,
@@ -210,7 +211,7 @@ pub fn error_codes(body: &[u8]) -> String {
         .collect()
 }
 
-/// A credential or token file, without surrounding white space.
+/// Reads a credential or token file, and trims the surrounding white space.
 pub(crate) async fn read_file(path: &str) -> Result<Secret, CredentialsError> {
     let read = async {
         // Opening a pipe would block.
@@ -224,7 +225,7 @@ pub(crate) async fn read_file(path: &str) -> Result<Secret, CredentialsError> {
             .await?;
         Ok(encoding::trimmed(&text).to_owned().into())
     };
-    // What is meant as a path can be a key that was pasted in another encoding.
+    // A very long path may be a key that was pasted in another encoding, so the error omits it.
     let name = if path.len() <= 255 { path } else { "a file" };
     read.await
         .map_err(|error| Misconfigured(format!("reading {name} failed: {error}")))

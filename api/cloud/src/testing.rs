@@ -20,7 +20,7 @@ pub(crate) fn variables(pairs: &[(&str, &str)]) -> impl Fn(&str) -> Option<Strin
     move |name| environment.get(name).cloned()
 }
 
-/// From the query, or else from the form in the body.
+/// A parameter from the query, or else from the form in the body.
 pub(crate) fn parameter(request: &MockRequest, name: &str) -> String {
     let form = request
         .line
@@ -52,10 +52,16 @@ static KEY: LazyLock<rcgen::KeyPair> =
     LazyLock::new(|| rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap());
 
 pub(crate) fn key_file(server: &MockHttpServer) -> String {
-    json!({"type": "service_account", "client_email": "sa@x", "private_key": KEY.serialize_pem(), "token_uri": format!("{}/token", server.url)}).to_string()
+    let key = json!({
+        "type": "service_account",
+        "client_email": "sa@x",
+        "private_key": KEY.serialize_pem(),
+        "token_uri": format!("{}/token", server.url),
+    });
+    key.to_string()
 }
 
-/// Google's services that issue tokens. A token says how it was obtained. `None`: the request is for another service.
+/// Mocks Google's token services. Each token's text shows how it was obtained. Returns `None` for a request to another service.
 pub(crate) fn token_services(request: &MockRequest) -> Option<MockResponse> {
     let token =
         |text: String| MockResponse::new(200, json!({"access_token": text, "expires_in": 3600}));
@@ -64,6 +70,7 @@ pub(crate) fn token_services(request: &MockRequest) -> Option<MockResponse> {
     let bearer = request
         .header("authorization")
         .trim_start_matches("Bearer ");
+
     Some(match path {
         "POST /token" if field("refresh_token") == "refresh" => token("user".to_owned()),
         "POST /token" if field("refresh_token") == "busy" => MockResponse::new(503, ""),
@@ -95,7 +102,10 @@ pub(crate) fn token_services(request: &MockRequest) -> Option<MockResponse> {
         }
         "POST /v1/projects/-/serviceAccounts/other@x:generateAccessToken" => MockResponse::new(
             200,
-            json!({"accessToken": format!("other-by-{bearer}"), "expireTime": "2023-11-14T23:13:20Z"}),
+            json!({
+                "accessToken": format!("other-by-{bearer}"),
+                "expireTime": "2023-11-14T23:13:20Z",
+            }),
         ),
         "POST /v1/projects/-/serviceAccounts/other@x:signJwt" if bearer == "machine" => {
             let body: Value = serde_json::from_str(&request.body).unwrap();

@@ -1,6 +1,6 @@
-//! Connection settings of databases, and the server's own password for each.
+//! Manages database connections, and rotates their root passwords.
 //!
-//! A new password is stored before it is set. Until it is known which of the two the database has, both are tried.
+//! A new password is stored before it is set in the database. Until it is known whether the database has the old or the new one, both are tried.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,10 +15,10 @@ use crate::{
     server::{rejected, with_database_timeout},
 };
 
-/// That a new password is on its way to the database of this name.
+/// Marks an unfinished root password rotation. Stored under the name of the connection.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PendingRootRotation {
-    /// Milliseconds since the Unix epoch.
+    /// When the rotation started, in milliseconds since the Unix epoch.
     pub(crate) since_ms: u64,
 }
 
@@ -26,7 +26,7 @@ impl StoredRecord for PendingRootRotation {
     const FOLDER: &str = "rotation";
 }
 
-/// The database of this name.
+/// Loads a connection, and fails with Vault's message if it does not exist.
 pub(crate) async fn load_connection(cx: Cx<'_>, name: &str) -> Result<DatabaseConnection, Failure> {
     let connection = cx.store.get(name).await?;
     connection.ok_or_else(|| {
@@ -87,7 +87,7 @@ pub(crate) async fn read_connection(
     }))
 }
 
-/// Where the password of a URL begins and ends, if one stands there that is not to be put in.
+/// The start and end of a literal password in `url`. A placeholder does not count.
 fn find_password_range(url: &str) -> Option<(usize, usize)> {
     let start = url.find("://").map_or(0, |scheme_end| scheme_end + 3);
     let authority = url.get(start..)?;
@@ -96,15 +96,17 @@ fn find_password_range(url: &str) -> Option<(usize, usize)> {
     let (user_info, _) = authority.rsplit_once('@')?;
     let (name, password) = user_info.split_once(':')?;
     let password_start = start + name.len() + 1;
-    (!password.is_empty() && !password.contains("{{"))
-        .then_some((password_start, password_start + password.len()))
+    if password.is_empty() || password.contains("{{") {
+        return None;
+    }
+    Some((password_start, password_start + password.len()))
 }
 
 fn redact_url_password(url: &str) -> String {
     match find_password_range(url) {
         Some((start, end)) => {
-            let parts = (url.get(..start), url.get(end..));
-            let (before, after) = (parts.0.unwrap_or_default(), parts.1.unwrap_or_default());
+            let before = url.get(..start).unwrap_or_default();
+            let after = url.get(end..).unwrap_or_default();
             format!("{before}xxxxx{after}")
         }
         None => url.to_owned(),
@@ -119,22 +121,24 @@ pub(crate) async fn write_connection(
     let next_password = old.as_ref().and_then(|old| old.next_password.clone());
     let spellings = old.as_ref().map(|old| old.spellings.clone());
     let mut connection = change.apply_to(old)?;
-    // Nobody else's business.
+    // These fields are internal: a request must not set them.
     connection.next_password = next_password;
     connection.spellings = spellings.unwrap_or_default();
     if connection.plugin_name.is_empty() {
         return Err(Failure::bad_request("empty plugin name"));
     }
+
     let invalid_config = |error: Failure| {
         let reason = error.to_string();
         Failure::BadRequest(format!("error creating database object: {reason}"))
     };
     if change.has_field("password") {
-        // Whatever was on its way before, this is the one.
+        // An explicit password replaces that of an unfinished rotation.
         connection.next_password = None;
         cx.store.remove::<PendingRootRotation>(&change.name);
     }
     connection.bump_revision()?;
+
     let kind = connection.kind()?;
     let template = connection
         .parse_username_template()
@@ -149,6 +153,7 @@ pub(crate) async fn write_connection(
         template.is_extended(),
         feature_level,
     )?;
+
     let driver = drivers::new_driver(cx, kind, &connection).map_err(invalid_config)?;
     let mut warnings = driver
         .validate_config(feature_level)
@@ -166,6 +171,7 @@ pub(crate) async fn write_connection(
                 ))
             })?;
     }
+
     if Feature::VaultSettings.require(feature_level).is_ok() {
         details::record_spellings(&mut connection, &change, cx.request.fields)?;
     } else {
@@ -177,9 +183,12 @@ pub(crate) async fn write_connection(
         }
     }
     cx.store.put(&change.name, &connection)?;
+
     if find_password_range(connection.connection_url.as_deref().unwrap_or_default()).is_some() {
         warnings.push(
-            "connection_url contains a password. Write {{password}} in its place, so that rotate-root works and readers of the connection cannot see it.".to_owned(),
+            "connection_url contains a password. Write {{password}} in its place, so that \
+             rotate-root works and readers of the connection cannot see it."
+                .to_owned(),
         );
     }
     Ok(warnings
@@ -250,7 +259,7 @@ pub(crate) async fn reload_connections(
     }))
 }
 
-/// Changes the password of the server's own user.
+/// Rotates the password of the connection's own user.
 pub(crate) async fn rotate_root(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
     let mut connection = load_connection(cx, &name).await?;
     let missing = |field: &str| {
@@ -258,35 +267,42 @@ pub(crate) async fn rotate_root(cx: Cx<'_>, NamePath { name }: NamePath) -> Resu
             "unable to rotate root credentials: no {field} in configuration"
         ))
     };
-    let username = connection.username.clone();
-    let username = username.filter(|username| !username.is_empty());
-    let username = username.ok_or_else(|| missing("username"))?;
+    let username = connection
+        .username
+        .clone()
+        .filter(|username| !username.is_empty())
+        .ok_or_else(|| missing("username"))?;
     let is_set = |password: &Secret| !password.reveal().is_empty();
     if !connection.password.as_ref().is_some_and(is_set) {
         return Err(missing("password"));
     }
+
     if connection.next_password.is_some() {
-        // One that was cut off: first it must be known what became of it.
+        // An earlier rotation was interrupted. Find out first which password the database has.
         connection = resolve_pending_password(cx, &name, connection).await?;
     }
+
     let password = cx
         .store
         .generate_password(&connection.password_policy)
         .await?;
     let driver = drivers::cached_driver(cx, &name, &connection)?;
     with_database_timeout(driver.ping()).await?;
+
+    // Commit the new password before the database gets it, so that a crash cannot lose it.
     let since_ms = cx.request.now_ms;
     connection.next_password = Some(password.clone());
     connection.bump_revision()?;
     cx.store.put(&name, &connection)?;
     cx.store.put(&name, &PendingRootRotation { since_ms })?;
     cx.store.commit_now().await?;
+
     let statements = &connection.root_rotation_statements;
     with_database_timeout(driver.set_password(statements, &username, &password)).await?;
     store_root_password(cx, &name, connection, password).await
 }
 
-/// Stores the password that the database has.
+/// Stores the password that the database has, unless the connection has changed since `original` was read.
 async fn store_root_password(
     cx: Cx<'_>,
     name: &str,
@@ -295,7 +311,7 @@ async fn store_root_password(
 ) -> Result<(), Failure> {
     let mut connection: DatabaseConnection = load_connection(cx, name).await?;
     if connection.form != original.form {
-        // An operator was faster, and has said what it is.
+        // An operator has rewritten the connection in the meantime, and that takes precedence.
         return Ok(());
     }
     connection.password = Some(password);
@@ -307,7 +323,7 @@ async fn store_root_password(
     Ok(())
 }
 
-/// Finds out which password the database has, and stores that one alone.
+/// Finds out which password the database accepts, and stores only that one.
 async fn resolve_pending_password(
     cx: Cx<'_>,
     name: &str,
@@ -316,7 +332,8 @@ async fn resolve_pending_password(
     let mut last_error = None;
     for password in connection.candidate_passwords() {
         let mut candidate = connection.clone();
-        (candidate.password, candidate.next_password) = (Some(password.clone()), None);
+        candidate.password = Some(password.clone());
+        candidate.next_password = None;
         let driver = drivers::new_driver(cx, candidate.kind()?, &candidate)?;
         match with_database_timeout(driver.ping()).await {
             Ok(()) => {
@@ -330,7 +347,7 @@ async fn resolve_pending_password(
     Err(last_error.unwrap_or_else(|| rejected("no password")))
 }
 
-/// Finishes changes of passwords that were cut off.
+/// Finishes the root password rotations that were interrupted.
 pub(crate) async fn finish_rotations(cx: Cx<'_>) -> Result<(), Failure> {
     for name in cx.store.names::<PendingRootRotation>("").await? {
         match finish_rotation(cx, &name).await {
@@ -347,14 +364,14 @@ async fn finish_rotation(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
     let Some(rotation) = cx.store.get::<PendingRootRotation>(name).await? else {
         return Ok(());
     };
-    // Who began it may still be at it.
+    // The request that started the rotation may still be in flight.
     let grace_period_ms = strongroom_kit::lease::PENDING_LEASE_TIMEOUT.as_secs() * 1000;
     if cx.request.now_ms < rotation.since_ms + grace_period_ms {
         return Ok(());
     }
     match cx.store.get::<DatabaseConnection>(name).await? {
         Some(connection) if connection.next_password.is_some() => {
-            // The database may be away; it is tried again.
+            // The database may be unavailable. The next run of the periodic task retries.
             let _ = resolve_pending_password(cx, name, connection).await;
         }
         _ => cx.store.remove::<PendingRootRotation>(name),

@@ -8,9 +8,10 @@ use crate::records::connection::DatabaseConnection;
 /// The details that are returned. The others are secrets.
 #[rustfmt::skip]
 const RETURNED_FIELDS: [&str; 17] = [
-    "ca_cert", "connection_url", "disable_escaping", "host", "insecure_tls", "max_connection_lifetime", "max_idle_connections",
-    "max_open_connections", "password_authentication", "port", "tls", "tls_ca", "tls_certificate", "tls_server_name", "tls_skip_verify",
-    "username", "username_template",
+    "ca_cert", "connection_url", "disable_escaping", "host", "insecure_tls",
+    "max_connection_lifetime", "max_idle_connections", "max_open_connections",
+    "password_authentication", "port", "tls", "tls_ca", "tls_certificate", "tls_server_name",
+    "tls_skip_verify", "username", "username_template",
 ];
 
 pub(crate) fn connection_details(
@@ -26,7 +27,7 @@ pub(crate) fn connection_details(
     Ok(details)
 }
 
-/// Records how the request has written each detail that it changes.
+/// Records the JSON form in which the request wrote each detail that it changes.
 pub(crate) fn record_spellings(
     connection: &mut DatabaseConnection,
     change: &PartialUpdate<DatabaseConnection>,

@@ -28,13 +28,13 @@ pub enum ConnectionImportProblem {
 
 /// The result of [`connection`].
 pub struct StoredConnection {
-    /// Fields that connections do not have.
+    /// Names of the fields that were ignored, because connections do not have them.
     pub ignored: Vec<String>,
-    /// It is stored all the same: nobody else may know its password.
+    /// Why the connection does not work as it did, if so. It is stored regardless, because this may be the only copy of its password.
     pub obstacle: Option<ConnectionImportProblem>,
 }
 
-/// Stores the fields of `config/{name}`. `pending` is a new password that the database may have already.
+/// Stores the fields of `config/{name}`. `pending_password` is a new password that the database may have already.
 pub fn connection(
     cx: Cx<'_>,
     name: &str,
@@ -49,11 +49,13 @@ pub fn connection(
     let change = <PartialUpdate<DatabaseConnection> as Params>::take(&raw_fields, &mut ignored)?;
     let mut connection = change.apply_to(None)?;
     let kind = connection.kind()?;
+
     connection.spellings.clear();
     details::record_spellings(&mut connection, &change, fields)?;
     connection.next_password =
         pending_password.filter(|next| connection.password.as_ref() != Some(next));
     connection.bump_revision()?;
+
     let problem = match drivers::new_driver(cx, kind, &connection) {
         Err(error) => Some(ConnectionImportProblem::Invalid(error)),
         Ok(driver) => match driver.validate_config(cx.store.feature_level()) {
@@ -67,6 +69,7 @@ pub fn connection(
             }
         },
     };
+
     if connection.next_password.is_some() {
         cx.store.put(name, &PendingRootRotation { since_ms: 0 })?;
     }
@@ -79,13 +82,13 @@ pub fn connection(
 
 /// The state of a static role's user. Times are milliseconds since the Unix epoch, and 0 if they are not known.
 pub struct StaticAccount {
-    /// What clients are given.
+    /// The current password, which clients read.
     pub password: Secret,
-    /// A new password that the database may have already. Its rotation is due at once.
+    /// The new password of an unfinished rotation, which the database may have already. If there is one, the rotation is due at once.
     pub pending: Option<Secret>,
-    /// The last rotation.
+    /// The time of the last rotation.
     pub rotated_ms: u64,
-    /// The next rotation.
+    /// The time of the next rotation.
     pub due_ms: u64,
 }
 
@@ -102,6 +105,7 @@ pub fn static_role(
             "it has neither rotation_period nor rotation_schedule",
         ));
     }
+
     let computed_due = role.next_rotation(match account.rotated_ms {
         0 => cx.now(),
         ms => ms / 1000,
@@ -111,6 +115,7 @@ pub fn static_role(
         0 => computed_due,
         ms => ms / 1000,
     };
+
     "password".clone_into(&mut role.credential_type);
     role.account = StaticAccountState {
         password: account.password,

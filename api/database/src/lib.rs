@@ -1,29 +1,28 @@
-//! `database`: users of databases that live as long as a lease, and passwords of others that change by themselves.
+//! The `database` secrets engine: dynamic database users that last as long as a lease, and password rotation for existing users.
 //!
 //! Each part uses only those below it.
 //!
 //! | file | |
 //! |---|---|
-//! | `table.rs` | the endpoints and the periodic job |
+//! | `table.rs` | the endpoints and the periodic task |
 //! | `import.rs` | the records of another server, for `strongroom operator import` |
-//! | `static_roles.rs` | passwords of users that are there anyway |
-//! | `rotation.rs` | rotates them |
-//! | `roles.rs` | users for a time |
-//! | `connections.rs` | databases, as operators configure them; their own user's password |
+//! | `static_roles.rs` | static roles, which manage the passwords of existing users |
+//! | `rotation.rs` | password rotation for static roles |
+//! | `roles.rs` | dynamic roles and their leased users |
+//! | `connections.rs` | database connections and root password rotation |
 //! | `details.rs` | the `connection_details` of a response |
 //! | `locks.rs` | locks for users and static roles |
 //! | `drivers/` | the list of drivers and their open connections; a module for each driver; `pool.rs` and `tls.rs`, which they share |
 //! | `server.rs` | the trait that a driver implements |
-//! | `records/` | what is stored |
+//! | `records/` | the stored records |
 //! | `schedule.rs` | cron schedules |
-//! | `statements.rs` | operators' statements |
+//! | `statements.rs` | splits SQL statements and fills in their placeholders |
 //!
 //! Invariants
-//! - Before something is changed in a database, what will be changed is stored. After a crash the leader undoes the change, or finishes it.
-//! - Revoking a user succeeds when there is none, and not before. A failed creation never revokes a user that is known to have existed.
-//! - Passwords lie behind the HSM's layer, whatever the mount was made with, and stand in no error text and no log.
-//! - No call waits for a database for longer than [`EXTERNAL_CALL_TIMEOUT`](strongroom_kit::lease::EXTERNAL_CALL_TIMEOUT), and no more connections are open than was
-//!   allowed.
+//! - The intent to change a database is stored before the change is made. After a crash the leader undoes the change, or finishes it.
+//! - Revoking a user succeeds only once the user no longer exists. A failed creation never revokes a user that is known to have existed.
+//! - Passwords are seal-wrapped regardless of the mount's options, and appear in no error message or log.
+//! - No call waits for a database for longer than [`EXTERNAL_CALL_TIMEOUT`](strongroom_kit::lease::EXTERNAL_CALL_TIMEOUT), and the number of open connections stays within the configured limit.
 #![cfg_attr(
     test,
     allow(

@@ -17,11 +17,11 @@ enum DatabaseLockKey {
     StaticRole { mount: String, name: String },
 }
 
-/// Those that are held or waited for.
+/// The locks that a task holds or waits for.
 static LOCKS: LazyLock<Mutex<HashMap<DatabaseLockKey, Weak<AsyncMutex<()>>>>> =
     LazyLock::new(Mutex::default);
 
-/// For the creation of a user. It covers the namespace, because several connections may lead to one database.
+/// The lock for the creation of a user. It covers the namespace, because several connections may lead to one database.
 pub(crate) fn for_user(cx: Cx<'_>, name: &str) -> NamedLock {
     get_or_create(DatabaseLockKey::User {
         namespace: cx.request.mounts.namespace_id().to_owned(),
@@ -29,7 +29,7 @@ pub(crate) fn for_user(cx: Cx<'_>, name: &str) -> NamedLock {
     })
 }
 
-/// For the rotation of a static role's password.
+/// The lock for the rotation of a static role's password.
 pub(crate) fn for_static_role(cx: Cx<'_>, name: &str) -> NamedLock {
     get_or_create(DatabaseLockKey::StaticRole {
         mount: cx.request.mount.accessor.to_owned(),

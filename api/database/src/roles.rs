@@ -18,10 +18,10 @@ use crate::{
     statements::sanitize_name,
 };
 
-/// Seconds that a user outlives its lease in the database: it is the lease that ends it.
+/// How long a user's expiration in the database exceeds its lease, so that the lease's revocation comes first.
 const EXPIRATION_GRACE_SECONDS: u64 = 5;
 
-/// Of the credentials that a role gives.
+/// Sets an empty `credential_type` to `password`, and rejects a type that Vault does not define.
 pub(crate) fn normalize_credential_type(credential_type: &mut String) -> Result<(), Failure> {
     if credential_type.is_empty() {
         "password".clone_into(credential_type);
@@ -34,7 +34,7 @@ pub(crate) fn normalize_credential_type(credential_type: &mut String) -> Result<
     }
 }
 
-/// Finds out that no such credentials can be made.
+/// Rejects every credential type but `password`, because no driver supports the others.
 pub(crate) fn require_password_credential(credential_type: &str) -> Result<(), Failure> {
     match credential_type {
         "password" => Ok(()),
@@ -95,7 +95,7 @@ struct DatabaseCredentialsResponse {
     password: Secret,
 }
 
-/// When a user ends that has `ttl` seconds more, as databases take it.
+/// Formats the `{{expiration}}` timestamp of a user whose lease has `ttl` seconds left.
 fn format_expiration(cx: Cx<'_>, ttl: u64) -> Result<String, Failure> {
     let seconds = i64::try_from(
         cx.now()
@@ -132,6 +132,7 @@ pub(crate) async fn issue_credentials(
     {
         return Err(rejected("empty creation statements"));
     }
+
     let ttl = cx.lease_ttl(role.default_ttl.0, role.max_ttl.0)?;
     let expiration = format_expiration(cx, ttl)?;
     let password = generate_password(cx, &role.credential_config, &connection).await?;
@@ -146,13 +147,15 @@ pub(crate) async fn issue_credentials(
     let username = connection
         .parse_username_template()?
         .render(&fields, cx.request.now_ms)?;
+
     let driver = drivers::cached_driver(cx, &role.db_name, &connection)?;
-    // Held from the existence check to the creation: two requests must not both take one user for their own.
+    // Held from the existence check to the creation, so that two requests cannot both claim the same user.
     let lock = locks::for_user(cx, &username);
     let (_guard, existed) = with_database_timeout(async {
         Ok((lock.lock().await, driver.user_exists(&username).await?))
     })
     .await?;
+
     let mut revocation_statements = role.revocation_statements.clone();
     if existed != Some(false) && is_blank(&revocation_statements) {
         revocation_statements = driver.exact_revocation_statements(&role.creation_statements);
@@ -164,13 +167,14 @@ pub(crate) async fn issue_credentials(
         revocation_statements,
     };
     let lease = leased_user.to_lease(&role)?;
+
     let user = NewDatabaseUser {
         name: &leased_user.username,
         password: &password,
         expiration: &expiration,
     };
     if existed == Some(true) {
-        // The statements may be meant for an existing user. If they fail, it must stay, so nothing is announced.
+        // The statements may be meant for an existing user. If they fail, that user must not be revoked, so no pending lease is committed.
         let created = with_database_timeout(async {
             Ok(driver.create_user(&role.creation_statements, user).await)
         });
@@ -178,6 +182,7 @@ pub(crate) async fn issue_credentials(
     } else {
         create_leased_user(cx, &*driver, &role, user, &lease).await?;
     }
+
     let response = Response::from_data(&DatabaseCredentialsResponse {
         username: leased_user.username,
         password,
@@ -185,7 +190,7 @@ pub(crate) async fn issue_credentials(
     Ok(response.with_lease(lease))
 }
 
-/// Creates a user under an announced lease, which revokes whatever a failure or a crash leaves behind.
+/// Creates a user under a pending lease, which revokes whatever a failure or a crash leaves behind.
 async fn create_leased_user(
     cx: Cx<'_>,
     driver: &dyn DatabaseDriver,
@@ -206,7 +211,8 @@ async fn create_leased_user(
     else {
         return Ok(());
     };
-    // Statements can commit by themselves, so the database is asked too.
+
+    // Statements can commit by themselves, so also check that the user does not exist.
     if !may_have_created
         && matches!(
             with_database_timeout(driver.user_exists(name)).await,
@@ -222,15 +228,16 @@ fn is_blank(statements: &[String]) -> bool {
     statements.iter().all(|text| text.trim().is_empty())
 }
 
-/// A password as the role wants it, or else the database.
+/// Generates a password with the role's password policy, or else the connection's.
 pub(crate) async fn generate_password(
     cx: Cx<'_>,
     config: &StringMap,
     connection: &DatabaseConnection,
 ) -> Result<Secret, Failure> {
-    let role_policy = config.get("password_policy");
-    let policy = role_policy.filter(|policy| !policy.is_empty());
-    let policy = policy.unwrap_or(&connection.password_policy);
+    let policy = config
+        .get("password_policy")
+        .filter(|policy| !policy.is_empty())
+        .unwrap_or(&connection.password_policy);
     let password = cx.store.generate_password(policy).await;
     password.map_err(|error| {
         if let Failure::BadRequest(reason) = error {
@@ -262,8 +269,9 @@ pub(crate) async fn renew(cx: Cx<'_>, leased_user: LeasedDatabaseUser) -> Result
 pub(crate) async fn revoke(cx: Cx<'_>, leased_user: LeasedDatabaseUser) -> Result<(), Failure> {
     let connection = load_connection(cx, &leased_user.db_name).await?;
     let driver = drivers::cached_driver(cx, &leased_user.db_name, &connection)?;
+
     let role = cx.store.get::<DatabaseRole>(&leased_user.role).await?;
-    // The statements of a role that has moved are for another database.
+    // If the role now uses another connection, its statements are for another database.
     let role = role.filter(|role| role.db_name == leased_user.db_name);
     let is_generated = leased_user
         .revocation_statements
@@ -275,6 +283,7 @@ pub(crate) async fn revoke(cx: Cx<'_>, leased_user: LeasedDatabaseUser) -> Resul
         }
         Some(_) | None => &leased_user.revocation_statements,
     };
+
     let revocation = DatabaseUserRevocation {
         name: &leased_user.username,
         statements,

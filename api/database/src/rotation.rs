@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A new password is stored before it is set, and set again until the database has accepted it.
-//! - Each role has one entry `turn/<time>/<name>`, by which those that are due are found.
+//! - Each role has one entry `turn/<time>/<name>` in the due index, by which the roles that are due are found.
 //! - Only calls to databases run concurrently. Storage is used by one task, because a request has one transaction.
 
 use std::{
@@ -34,7 +34,7 @@ fn due_index_path(due: u64, name: &str) -> String {
     format!("{DUE_INDEX_FOLDER}/{due:012}/{name}")
 }
 
-/// Stores a role, and when its turn is.
+/// Stores a role, and moves its entry in the due index to `due`.
 pub(crate) fn store_role(
     cx: Cx<'_>,
     name: &str,
@@ -51,14 +51,14 @@ pub(crate) fn store_role(
     cx.store.put(name, &role)
 }
 
-/// Removes a role, and its turn.
+/// Removes a role and its entry in the due index.
 pub(crate) fn remove_role(cx: Cx<'_>, name: &str, role: &StaticRole) {
     cx.store
         .write(due_index_path(role.account.due, name), None, false);
     cx.store.remove::<StaticRole>(name);
 }
 
-/// A new password for one role.
+/// One attempt to rotate a role's password. It holds the role's lock.
 struct StaticRotationAttempt {
     name: String,
     role: StaticRole,
@@ -93,7 +93,7 @@ impl StaticRotationAttempt {
         })
     }
 
-    /// Commits the password as pending, and that the leader retries it soon.
+    /// Commits the password as pending, with a due time at which the leader retries if this attempt is interrupted.
     async fn commit_pending(&self, cx: Cx<'_>) -> Result<(), Failure> {
         let mut role = self.role.clone();
         role.account.next = Some(self.password.clone());
@@ -116,7 +116,7 @@ impl StaticRotationAttempt {
             .map_err(|error| map_rejection(error, add_context))
     }
 
-    /// Stores that the database has the password.
+    /// Records that the database has accepted the password, and schedules the next rotation.
     fn record_success(&self, cx: Cx<'_>, mut role: StaticRole) -> Result<(), Failure> {
         role.account.password = self.password.clone();
         role.account.next = None;
@@ -125,7 +125,7 @@ impl StaticRotationAttempt {
         store_role(cx, &self.name, role, due)
     }
 
-    /// As [`StaticRotationAttempt::record_success`], for a saved role, which may have been changed or deleted since.
+    /// As [`StaticRotationAttempt::record_success`], for a stored role, which may have been changed or deleted since.
     async fn finish(&self, cx: Cx<'_>) -> Result<(), Failure> {
         match cx.store.get::<StaticRole>(&self.name).await? {
             Some(role) => self.record_success(cx, role),
@@ -152,11 +152,11 @@ pub(crate) async fn rotate_initial(
     }
     attempt.set_password().await?;
     attempt.record_success(cx, attempt.role.clone())?;
-    // Before the lock is released.
+    // Commit before the lock is released.
     cx.store.commit_now().await
 }
 
-/// Rotates a role's password, whatever its schedule and window are.
+/// Rotates a role's password, regardless of its schedule and window.
 pub(crate) async fn rotate_now(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
     let guard = lock_role(cx, name).await?;
     let role = cx.store.get::<StaticRole>(name).await?;
@@ -172,7 +172,7 @@ pub(crate) async fn rotate_now(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
 struct StaticRotationQueue {
     role_names: VecDeque<String>,
     in_flight: usize,
-    /// It has just been unavailable, so its other roles are postponed without an attempt.
+    /// Whether the database was unavailable in this round. Its other roles are then postponed without an attempt.
     is_unavailable: bool,
 }
 
@@ -189,7 +189,9 @@ pub(crate) async fn rotate_due(cx: Cx<'_>) -> Result<(), Failure> {
         }
         outcome => outcome,
     };
+
     loop {
+        // Start as many rotations as the limits allow.
         for (index, queue) in queues.iter_mut().enumerate() {
             while queue.in_flight < MAX_PER_DATABASE
                 && in_flight.len() < MAX_PER_MOUNT
@@ -206,6 +208,8 @@ pub(crate) async fn rotate_due(cx: Cx<'_>) -> Result<(), Failure> {
                 }
             }
         }
+
+        // Wait for one rotation, and record its outcome.
         let Some((index, outcome, attempt)) = in_flight.next().await else {
             return result;
         };
@@ -224,7 +228,7 @@ pub(crate) async fn rotate_due(cx: Cx<'_>) -> Result<(), Failure> {
     }
 }
 
-/// The roles that are due, by database. Removes turns that belong to no role.
+/// The roles that are due, by database. Removes entries of the due index that match no role.
 async fn due_roles(cx: Cx<'_>) -> Result<Vec<StaticRotationQueue>, Failure> {
     let mut queues = BTreeMap::<String, StaticRotationQueue>::new();
     for folder in cx.store.list(DUE_INDEX_FOLDER).await? {
@@ -232,6 +236,7 @@ async fn due_roles(cx: Cx<'_>) -> Result<Vec<StaticRotationQueue>, Failure> {
         if folder.parse::<u64>().is_ok_and(|due| due > cx.now()) {
             break;
         }
+
         for name in cx
             .store
             .list(&format!("{DUE_INDEX_FOLDER}/{folder}"))
@@ -260,7 +265,7 @@ async fn due_roles(cx: Cx<'_>) -> Result<Vec<StaticRotationQueue>, Failure> {
     Ok(queues.into_values().collect())
 }
 
-/// Saves a new password for a due role. `None`: it is not rotated now.
+/// Commits a pending password for a role that is due. Returns `None` if the role is not to be rotated now.
 async fn begin_rotation(
     cx: Cx<'_>,
     name: &str,
@@ -274,6 +279,7 @@ async fn begin_rotation(
     let Some(role) = role.filter(|role| role.account.due <= now) else {
         return Ok(None);
     };
+
     let due = if !role.is_in_window(now)? {
         tracing::warn!("a static role missed its rotation window; waiting for the next one");
         role.next_rotation(now)?
@@ -288,7 +294,7 @@ async fn begin_rotation(
     cx.store.commit_now().await.map(|()| None)
 }
 
-/// Postpones a role whose rotation has failed. Returns a failure that is not the role's or its database's.
+/// Postpones a role whose rotation has failed. Returns the failure if neither the role nor its database caused it.
 async fn retry_later(cx: Cx<'_>, name: &str, failure: Failure) -> Result<(), Failure> {
     if let Failure::Internal(error) = &failure {
         tracing::warn!(error, "failed to rotate the password of a static role");
@@ -319,7 +325,7 @@ mod tests {
             let newer = || Some(br#"{"since_ms":0,"newer":1}"#.to_vec().into());
             cx.store.write("rotation/a".to_owned(), newer(), false);
             cx.store.write("static-role/a".to_owned(), newer(), true);
-            // The role `b` no longer exists, so its turn is only removed.
+            // The role `b` no longer exists, so its entry in the due index is only removed.
             for name in ["a", "b"] {
                 cx.store
                     .write(due_index_path(1, name), Some(empty_value()), false);

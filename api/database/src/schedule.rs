@@ -25,7 +25,7 @@ pub(crate) struct CronSchedule {
 struct CronField {
     /// A bit for each value.
     bits: u64,
-    /// It has a `*` or `?` without a step.
+    /// Whether the field has a `*` or `?` without a step.
     is_wildcard: bool,
 }
 
@@ -43,6 +43,7 @@ impl CronSchedule {
                 invalid_schedule("the time zone is not in this node's time zone database")
             })?,
         };
+
         let words: Vec<_> = words.collect();
         let [minutes, hours, days, months, weekdays] = words.as_slice() else {
             let field_count = words.len();
@@ -63,8 +64,9 @@ impl CronSchedule {
     /// The first scheduled time later than `after`; both are seconds since the Unix epoch.
     pub(crate) fn next_after(&self, after: u64) -> Result<u64, Failure> {
         let no_match = || Failure::bad_request("rotation_schedule matches no date");
-        let start = i64::try_from(after).ok();
-        let start = start.and_then(|start| Timestamp::from_second(start).ok());
+        let start = i64::try_from(after)
+            .ok()
+            .and_then(|start| Timestamp::from_second(start).ok());
         let today = self.zone.to_datetime(start.ok_or_else(no_match)?).date();
         std::iter::successors(Some(today), |date| date.tomorrow().ok())
             .take(MAX_SEARCH_DAYS)
@@ -109,7 +111,8 @@ impl CronField {
     ) -> Result<Self, Failure> {
         let malformed = || {
             invalid_schedule(&format!(
-                "the {field_name} must be *, or a list of values and ascending ranges from {min} to {max}, each with an optional /step"
+                "the {field_name} must be *, or a list of values and ascending ranges from {min} \
+                 to {max}, each with an optional /step"
             ))
         };
         let value = |text: &str| {
@@ -120,6 +123,7 @@ impl CronField {
                 .filter(|value| (min..=max).contains(value))
                 .ok_or_else(malformed)
         };
+
         let mut field = Self::default();
         for item in text.split(',').filter(|item| !item.is_empty()) {
             let (range, step) = item.split_once('/').unwrap_or((item, "1"));
@@ -134,11 +138,13 @@ impl CronField {
             if step == 0 || first > last {
                 return Err(malformed());
             }
+
             field.is_wildcard |= is_wildcard && step == 1;
             for value in (first..=last).step_by(step) {
                 field.bits |= 1 << value;
             }
         }
+
         if field.bits == 0 {
             return Err(malformed());
         }

@@ -6,11 +6,11 @@ use strongroom_kit::{Failure, Secret, lease::EXTERNAL_CALL_TIMEOUT};
 /// Starts each statement of [`DatabaseDriver::exact_revocation_statements`]. Leases store it, so it cannot change.
 pub(crate) const GENERATED_SQL_MARKER: &str = "/* generated */ ";
 
-/// A user as it shall be.
+/// A user to create.
 pub(crate) struct NewDatabaseUser<'u> {
     pub(crate) name: &'u str,
     pub(crate) password: &'u Secret,
-    /// When it ends, as databases take it.
+    /// When the user expires, as an SQL timestamp.
     pub(crate) expiration: &'u str,
 }
 
@@ -18,9 +18,9 @@ pub(crate) struct NewDatabaseUser<'u> {
 #[derive(Clone, Copy)]
 pub(crate) struct DatabaseUserRevocation<'r> {
     pub(crate) name: &'r str,
-    /// None: the default ones.
+    /// The revocation statements. If empty, the driver's default applies.
     pub(crate) statements: &'r [String],
-    /// Those of its role, if that still exists.
+    /// The creation statements of the user's role, if the role still exists.
     pub(crate) creation_statements: &'r [String],
 }
 
@@ -49,10 +49,10 @@ impl CreateUserError {
     }
 }
 
-/// A database that answers. Statements are those of the operator; none: the usual ones.
+/// Manages the users of one database. `statements` are the operator's; if they are empty, the driver's defaults apply.
 #[async_trait]
 pub(crate) trait DatabaseDriver: Send + Sync {
-    /// Connects.
+    /// Checks that the database is reachable and accepts the login.
     async fn ping(&self) -> Result<(), Failure>;
 
     /// Connects with a configuration that is about to be stored.
@@ -60,15 +60,15 @@ pub(crate) trait DatabaseDriver: Send + Sync {
         self.ping().await
     }
 
-    /// Checks a configuration that is about to be stored, and returns warnings. One that is stored already is used without this.
+    /// Checks a configuration that is about to be stored, and returns warnings. A stored configuration is used without this check.
     fn validate_config(&self, _feature_level: u32) -> Result<Vec<String>, Failure> {
         Ok(Vec::new())
     }
 
-    /// Whether a user of this name exists. `None`: the connection's user may not find out.
+    /// Whether a user of this name exists. `None` if the connection's user lacks the privilege to find out.
     async fn user_exists(&self, name: &str) -> Result<Option<bool>, Failure>;
 
-    /// Makes a user.
+    /// Creates a user.
     async fn create_user(
         &self,
         statements: &[String],
@@ -80,7 +80,7 @@ pub(crate) trait DatabaseDriver: Send + Sync {
         Vec::new()
     }
 
-    /// Gives a user another password.
+    /// Changes the password of an existing user.
     async fn set_password(
         &self,
         statements: &[String],
@@ -88,7 +88,7 @@ pub(crate) trait DatabaseDriver: Send + Sync {
         password: &Secret,
     ) -> Result<(), Failure>;
 
-    /// Has a user end later.
+    /// Extends a user's expiration when its lease is renewed.
     async fn set_expiration(
         &self,
         statements: &[String],
@@ -96,11 +96,11 @@ pub(crate) trait DatabaseDriver: Send + Sync {
         expiration: &str,
     ) -> Result<(), Failure>;
 
-    /// Removes a user. Succeeds if there is none.
+    /// Removes a user. Succeeds if the user does not exist.
     async fn revoke_user(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure>;
 }
 
-/// Something done in a database, within the time that is given to it.
+/// Runs a database operation, and reports the database as unavailable after [`EXTERNAL_CALL_TIMEOUT`].
 pub(crate) async fn with_database_timeout<T>(
     operation: impl Future<Output = Result<T, Failure>> + Send,
 ) -> Result<T, Failure> {
@@ -108,7 +108,7 @@ pub(crate) async fn with_database_timeout<T>(
     outcome.map_err(|_| unavailable("the database did not respond in time"))?
 }
 
-/// `None` if the database rejects a query.
+/// Turns the database's rejection of a query into `None`.
 pub(crate) fn none_if_rejected<T>(outcome: Result<T, Failure>) -> Result<Option<T>, Failure> {
     match outcome {
         Err(Failure::Refused(_)) => Ok(None),
@@ -116,24 +116,25 @@ pub(crate) fn none_if_rejected<T>(outcome: Result<T, Failure>) -> Result<Option<
     }
 }
 
-/// For a URL that names something on the server's machine where it may not.
+/// The error for a URL that names a file or Unix socket outside the root namespace.
 pub(crate) fn root_namespace_only() -> Failure {
     Failure::bad_request(
-        "connection_url can name files and Unix sockets only in the root namespace: use TCP, and supply certificates and keys as fields",
+        "connection_url can name files and Unix sockets only in the root namespace: use TCP, and \
+         supply certificates and keys as fields",
     )
 }
 
-/// Vault's form of what went wrong elsewhere.
+/// The error for an operation that was rejected, in Vault's multierror format.
 pub(crate) fn rejected(reason: impl std::fmt::Display) -> Failure {
     Failure::Refused(format!("1 error occurred:\n\t* {reason}\n\n"))
 }
 
-/// The same for a database that answers nobody.
+/// The error for a database that is unavailable, in Vault's multierror format.
 pub(crate) fn unavailable(reason: impl std::fmt::Display) -> Failure {
     Failure::Away(format!("1 error occurred:\n\t* {reason}\n\n"))
 }
 
-/// The error without a secret that the database has repeated in it.
+/// Removes a password from an error, because the database may quote the statement.
 pub(crate) fn redact_password(error: Failure, secret: &Secret) -> Failure {
     if secret.reveal().is_empty() {
         return error;
@@ -148,7 +149,7 @@ pub(crate) fn redact_password(error: Failure, secret: &Secret) -> Failure {
     }
 }
 
-/// What was refused, in other words.
+/// Applies `map` to the reason of a rejection, and leaves other errors unchanged.
 pub(crate) fn map_rejection(error: Failure, map: impl FnOnce(&str) -> Failure) -> Failure {
     if let Failure::Refused(reason) = &error {
         map(reason)

@@ -1,26 +1,26 @@
-//! Statements, as operators write them: `CREATE ROLE "{{name}}" WITH PASSWORD '{{password}}'; GRANT …`.
+//! Splits the operator's SQL statements and fills in their placeholders: `CREATE ROLE "{{name}}" WITH PASSWORD '{{password}}'; GRANT …`.
 //!
 //! Invariants
-//! - Statements are told apart before anything is put into them, so that no value ends one.
-//! - A value that stands between quotes cannot leave them.
+//! - Statements are split before values are inserted, so no value affects where they are split.
+//! - A value that is inserted between quotes cannot leave them.
 
 use serde::{Deserialize, Deserializer};
 use strongroom_kit::encoding;
 use zeroize::Zeroizing;
 
-/// What can be put into a statement: name and value. The last may be a secret.
+/// The name and value of each placeholder. A value may be a secret.
 pub(crate) type PlaceholderValues<'v> = [(&'static str, &'v str)];
 
-/// How a kind of database writes texts.
+/// How a database escapes characters in a string literal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SqlDialect {
-    /// Quotes are doubled; a backslash is one.
+    /// A quote is doubled, and a backslash is an ordinary character.
     Standard,
-    /// A backslash is doubled too.
+    /// Both a quote and a backslash are doubled.
     BackslashEscapes,
 }
 
-/// For fields of statements. Other lists may come as one text with commas; here a comma is part of the statement.
+/// Deserializes a field of statements. Unlike in other lists, a comma in a single string is not a separator.
 pub(crate) fn one_or_many<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Vec<String>, D::Error> {
@@ -58,7 +58,7 @@ pub(crate) fn decode_statements(texts: &[String]) -> Vec<String> {
     texts.iter().flat_map(items).collect()
 }
 
-/// The statements in `texts`, one by one. `whole` says of a text that it is one statement, whatever is in it.
+/// Splits `texts` into statements. A text for which `is_single_statement` is true is not split.
 pub(crate) fn split_statements(
     texts: &[String],
     is_single_statement: fn(&str) -> bool,
@@ -80,9 +80,11 @@ pub(crate) fn split_statements(
     statements
 }
 
-/// What stands between semicolons, but for those in quotes.
+/// Splits `text` at the semicolons that are outside quotes.
 fn split_at_semicolons(text: &str) -> Vec<&str> {
-    let (mut pieces, mut start, mut quote) = (Vec::new(), 0, None);
+    let mut pieces = Vec::new();
+    let mut start = 0;
+    let mut quote = None;
     for (offset, character) in text.char_indices() {
         quote = next_quote_state(quote, character);
         if character == ';' && quote.is_none() {
@@ -94,15 +96,17 @@ fn split_at_semicolons(text: &str) -> Vec<&str> {
     pieces
 }
 
-/// `statement` with its values. It may hold a password now.
+/// Replaces the placeholders in `statement` with their escaped values. The result may contain a password.
 pub(crate) fn fill_placeholders(
     statement: &str,
     values: &PlaceholderValues<'_>,
     dialect: SqlDialect,
 ) -> Zeroizing<String> {
-    let (mut filled, mut rest) = (Zeroizing::new(String::new()), statement);
+    let mut filled = Zeroizing::new(String::new());
+    let mut rest = statement;
     let mut quote = None;
-    // In one pass: a value that looks like a place for another is none.
+
+    // A single pass, so that a value which looks like a placeholder is not replaced again.
     while let Some((before, after)) = rest.split_once("{{") {
         filled.push_str(before);
         quote = before.chars().fold(quote, next_quote_state);
@@ -137,7 +141,7 @@ pub(crate) fn fill_placeholders(
     filled
 }
 
-/// The quote that is open after `one`.
+/// The quote that is open after `character`.
 fn next_quote_state(quote: Option<char>, character: char) -> Option<char> {
     match quote {
         Some(open) if open == character => None,
@@ -146,17 +150,25 @@ fn next_quote_state(quote: Option<char>, character: char) -> Option<char> {
     }
 }
 
-/// `text` as a name in SQL, between `quote`s.
+/// Quotes `text` as an SQL identifier.
 pub(crate) fn quote_identifier(text: &str, quote: char) -> String {
     let doubled: String = [quote, quote].iter().collect();
     format!("{quote}{}{quote}", text.replace(quote, &doubled))
 }
 
-/// What users may be called: what people and other systems are called, without anything that means something in SQL.
+/// Makes a display name or role name safe for a username: any character but letters, digits and `-_.@+:=#` becomes a hyphen.
 pub(crate) fn sanitize_name(text: &str) -> String {
-    let keep = |character: char| character.is_alphanumeric() || "-_.@+:=#".contains(character);
-    let keep = |character: char| if keep(character) { character } else { '-' };
-    text.chars().map(keep).collect()
+    let is_allowed =
+        |character: char| character.is_alphanumeric() || "-_.@+:=#".contains(character);
+    text.chars()
+        .map(|character| {
+            if is_allowed(character) {
+                character
+            } else {
+                '-'
+            }
+        })
+        .collect()
 }
 
 #[cfg(test)]

@@ -17,9 +17,9 @@ use crate::{
     server::map_rejection,
 };
 
-/// The shortest time between two passwords, seconds: Vault's.
+/// The shortest `rotation_period`, as in Vault.
 const MIN_PERIOD_SECONDS: u64 = 5;
-/// The shortest `rotation_window`, seconds: Vault's.
+/// The shortest `rotation_window`, as in Vault.
 const MIN_WINDOW_SECONDS: u64 = 3600;
 
 fn format_rfc3339(ms: u64) -> String {
@@ -129,11 +129,13 @@ pub(crate) async fn write_static_role(
             "Role and Static Role names must be unique",
         ));
     }
+
     let old = cx.store.get::<StaticRole>(name).await?;
     let mut role = change.apply_to(old.clone())?;
     role.account = old
         .as_ref()
         .map_or_else(StaticAccountState::default, |old| old.account.clone());
+
     if role.db_name.is_empty() {
         return Err(Failure::bad_request("database name is a required field"));
     }
@@ -148,6 +150,7 @@ pub(crate) async fn write_static_role(
             "cannot update static account username",
         ));
     }
+
     normalize_timing(&change, &mut role)?;
     let is_scheduled = !role.rotation_schedule.is_empty();
     Feature::VaultSettings.require_for(
@@ -157,10 +160,12 @@ pub(crate) async fn write_static_role(
     )?;
     normalize_credential_type(&mut role.credential_type)?;
     require_password_credential(&role.credential_type)?;
+
     let Some(old) = old else {
-        // The user must be there, and nobody else shall know its password from now on.
+        // The first rotation proves that the user exists, and invalidates the password that others know.
         return rotation::rotate_initial(cx, name, role).await;
     };
+
     let mut due = if !is_scheduled {
         role.next_rotation(role.account.changed_ms / 1000)?
             .max(cx.now())
@@ -169,6 +174,7 @@ pub(crate) async fn write_static_role(
     } else {
         role.next_rotation(cx.now())?
     };
+    // An unfinished rotation must not be postponed.
     if role.account.next.is_some() {
         due = due.min(old.account.due);
     }
@@ -187,6 +193,7 @@ fn normalize_timing(
             "rotation_period and rotation_schedule are mutually exclusive",
         ));
     }
+
     if sets_schedule {
         role.rotation_period = Seconds(0);
     }
@@ -196,6 +203,7 @@ fn normalize_timing(
             role.rotation_window = Seconds(0);
         }
     }
+
     let reason = match (
         role.rotation_schedule.is_empty(),
         role.rotation_period.0,
@@ -232,7 +240,8 @@ pub(crate) async fn rotate_static_role(
     result.map_err(|error| {
         map_rejection(error, |reason| {
             Failure::Refused(format!(
-                "the password rotation did not finish; it is retried automatically, and may be requested again: {reason}"
+                "the password rotation did not finish; it is retried automatically, and may be \
+                 requested again: {reason}"
             ))
         })
     })

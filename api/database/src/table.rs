@@ -1,4 +1,4 @@
-//! The table of endpoints, and the periodic job.
+//! The table of endpoints, and the periodic task.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{
     roles, rotation, static_roles,
 };
 
-/// How often it is looked whether a password is to be changed.
+/// How often the leader polls for rotations that are due.
 const ROTATION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 const NO_ROOT_ROTATION: &str = "root credentials are not rotated automatically; use rotate-root";
@@ -48,13 +48,13 @@ const UNSUPPORTED_SNAPSHOT_READ: &[UnsupportedField] =
 
 pub(crate) static TABLE: LazyLock<Endpoints> = LazyLock::new(endpoints);
 
-/// The table for a mount of type `kind`, if it is this one.
+/// The engine's endpoints, if `kind` is the mount type `database`.
 #[must_use]
 pub fn table(kind: &str) -> Option<&'static Endpoints> {
     (kind == "database").then_some(&*TABLE)
 }
 
-/// Names of the kinds of databases, as operators write them.
+/// The names of the built-in database plugins.
 #[must_use]
 pub fn plugins() -> Vec<&'static str> {
     DatabaseKind::BY_PLUGIN_NAME
@@ -91,7 +91,7 @@ fn endpoints() -> Endpoints {
     .with_periodic_task(ROTATION_POLL_INTERVAL, run_due_rotations)
 }
 
-/// Changes passwords whose time has come, and finishes what was cut off.
+/// Finishes interrupted root password rotations, and rotates the static roles that are due.
 async fn run_due_rotations(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     connections::finish_rotations(cx).await?;
     rotation::rotate_due(cx).await

@@ -1,6 +1,6 @@
 //! Real databases for tests: Debian's packages `postgresql`, `mariadb-server` and `redis-server`, each started with data of its own on a loopback port.
 //!
-//! Part of the library so that other crates' tests can use it. No server does.
+//! Part of the library so that other crates' tests can use it. The server does not use it.
 #![expect(
     clippy::expect_used,
     clippy::panic,
@@ -18,7 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The password of the user that may do everything.
+/// The superuser's password.
 pub const PASSWORD: &str = "root: p'w\\d";
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -38,7 +38,7 @@ enum TestDatabaseKind {
 }
 
 impl TestDatabaseKind {
-    /// Who may run it, if the tests run as root: it refuses to.
+    /// The system user that runs the database if the tests run as root, which it refuses to run as.
     fn system_user(self) -> &'static str {
         match self {
             Self::Postgresql => "postgres",
@@ -52,7 +52,7 @@ fn is_root() -> bool {
     fs::metadata("/proc/self").expect("/proc").uid() == 0
 }
 
-/// A program of a package, which need not be on the path.
+/// Finds a program of a Debian package, which need not be on the `PATH`.
 fn find_program(name: &str) -> PathBuf {
     let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten();
     let versions = versions.filter_map(|entry| Some(entry.ok()?.path().join("bin")));
@@ -103,7 +103,8 @@ impl Database {
         let database = database.start_on_free_port();
         let password = PASSWORD.replace('\\', "\\\\").replace('\'', "''");
         database.sql(&format!(
-            "CREATE USER admin@'%' IDENTIFIED BY '{password}'; GRANT ALL ON *.* TO admin@'%' WITH GRANT OPTION"
+            "CREATE USER admin@'%' IDENTIFIED BY '{password}'; GRANT ALL ON *.* TO admin@'%' WITH \
+             GRANT OPTION"
         ));
         database
     }
@@ -128,7 +129,7 @@ impl Database {
 
     fn prepare(kind: TestDatabaseKind) -> Self {
         let name = format!("strongroom-{}-{}", kind.system_user(), std::process::id());
-        // Short: the path of a socket in it has a limit.
+        // Keep the name short: the length of a socket's path is limited.
         let random = RandomState::new().hash_one(&name) % 1_000_000;
         let dir = std::env::temp_dir().join(format!("{name}-{random}"));
         fs::create_dir(&dir).expect("a folder");
@@ -148,7 +149,7 @@ impl Database {
         }
     }
 
-    /// As a user that is not root, and not for longer than the tests.
+    /// A command that runs the program `name`, never as root.
     fn command(&self, name: &str) -> Command {
         let mut command = Command::new("setpriv");
         if is_root() {
@@ -162,7 +163,7 @@ impl Database {
         command
     }
 
-    /// The port is chosen only now: until the database listens, anybody may take it.
+    /// Chooses the port as late as possible, because another process can take it until the database listens.
     fn start_on_free_port(mut self) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         self.port = listener.local_addr().expect("an address").port();
@@ -171,7 +172,7 @@ impl Database {
         self
     }
 
-    /// Starts it again, with the data that it had.
+    /// Starts the database with its existing data, and waits until it responds.
     pub fn start(&mut self) {
         let data = self.dir.join("data");
         let mut command = match self.kind {
@@ -212,9 +213,11 @@ impl Database {
                 command
             }
         };
+
         let log = fs::File::create(self.dir.join("log")).expect("a log");
         command.stdout(Stdio::null()).stderr(log);
         self.process = Some(command.spawn().expect("setpriv"));
+
         let started_at = Instant::now();
         let probe = match self.kind {
             TestDatabaseKind::Redis => "PING",
@@ -226,7 +229,7 @@ impl Database {
                 started_at.elapsed() <= STARTUP_TIMEOUT,
                 "the database does not start: {log}"
             );
-            // PostgreSQL gives up while children of one that was killed have not ended yet.
+            // PostgreSQL exits at startup while children of a killed server are still running.
             let process = self.process.as_mut().expect("a process");
             if log.contains("pre-existing shared memory block")
                 && matches!(process.try_wait(), Ok(Some(_)))
@@ -237,17 +240,17 @@ impl Database {
         }
     }
 
-    /// Takes it away, at once.
+    /// Kills the database.
     pub fn stop(&mut self) {
         if let Some(mut process) = self.process.take() {
-            // PostgreSQL's children end by themselves when it does.
+            // PostgreSQL's children exit when their parent does.
             let _ = process.kill();
             let _ = process.wait();
             let _ = fs::remove_file(self.dir.join("data/postmaster.pid"));
         }
     }
 
-    /// What it answers to whoever may do everything, a line for each row.
+    /// Runs statements as the superuser, and returns a line for each row.
     pub fn sql(&self, statements: &str) -> String {
         let output = self.try_sql(statements);
         output.unwrap_or_else(|| panic!("the database refuses {statements}"))
@@ -257,7 +260,7 @@ impl Database {
         self.run_client(None, statements)
     }
 
-    /// The same as another user; `None`: it is refused.
+    /// As [`Self::sql`], as another user. Returns `None` if the login or a statement is rejected.
     #[must_use]
     pub fn sql_as(&self, user: &str, password: &str, statements: &str) -> Option<String> {
         self.run_client(Some((user, password)), statements)
@@ -319,14 +322,15 @@ impl Database {
                 command
             }
         };
+
         let output = command.output().expect("a client");
         let text = String::from_utf8_lossy(&output.stdout);
-        // redis-cli goes on as the default user.
+        // After a failed login, redis-cli continues as the default user.
         let is_refused = output.stderr.starts_with(b"AUTH failed");
         (output.status.success() && !is_refused).then(|| text.trim().to_owned())
     }
 
-    /// Users that were made for somebody.
+    /// The names of the users that the engine has generated.
     #[must_use]
     pub fn users(&self) -> Vec<String> {
         let names = match self.kind {
@@ -347,7 +351,7 @@ impl Database {
             .collect()
     }
 
-    /// Where it keeps what it has.
+    /// The directory with the database's data, socket and log.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir

@@ -1,4 +1,4 @@
-//! `entity-alias/…`: what auth methods call entities. `alias` and `persona` are older names of the same.
+//! `entity-alias/…`: the names of entities in auth methods. `alias` and `persona` are older names of these endpoints.
 
 use std::{collections::BTreeMap, slice::from_ref};
 
@@ -39,7 +39,7 @@ pub(crate) struct WriteEntityAliasRequest {
     issuer: String,
 }
 
-/// A mount's accessor that a client has sent names one.
+/// Fails unless a mount has this accessor.
 pub(crate) fn check_mount_accessor(cx: Cx<'_>, accessor: &str) -> Result<(), Failure> {
     let mount = cx.request.mounts.by_accessor(accessor);
     mount
@@ -47,7 +47,7 @@ pub(crate) fn check_mount_accessor(cx: Cx<'_>, accessor: &str) -> Result<(), Fai
         .ok_or_else(|| Failure::bad_request("invalid mount accessor"))
 }
 
-/// Makes or changes one.
+/// Creates or updates an entity alias.
 pub(crate) async fn write_alias(
     cx: Cx<'_>,
     mut params: WriteEntityAliasRequest,
@@ -61,11 +61,13 @@ pub(crate) async fn write_alias(
     if let Some(metadata) = &params.custom_metadata {
         check::custom_metadata(metadata)?;
     }
+
     if !params.id.is_empty() {
         let owner = find_by_alias_id::<Entity>(cx.store, &params.id).await?;
         let owner = owner.ok_or_else(|| Failure::bad_request("invalid alias ID provided"))?;
         return update_alias(cx, owner, params).await;
     }
+
     if params.name.is_empty() || params.mount_accessor.is_empty() {
         return Err(Failure::bad_request(
             "'id' or 'mount_accessor' and 'name' must be provided",
@@ -104,6 +106,7 @@ async fn create_alias(
             "Alias already exists for requested entity and mount accessor",
         ));
     }
+
     let alias = AliasRecord {
         custom_metadata: params.custom_metadata.unwrap_or_default(),
         external_id: params.external_id,
@@ -124,7 +127,7 @@ fn has_alias_for_mount(entity: &Entity, mount_accessor: &str) -> bool {
     aliases.any(|alias| alias.mount_accessor == mount_accessor)
 }
 
-/// Changes the alias `ask.id` of `owner`.
+/// Updates the alias `params.id` of `owner`, and moves it if `canonical_id` names another entity. Returns `None` if nothing changes.
 async fn update_alias(
     cx: Cx<'_>,
     owner: Entity,
@@ -141,6 +144,7 @@ async fn update_alias(
         ));
     };
     let old = updated_owner.aliases.remove(index);
+
     let new_or_old = |new: String, old: &str| if new.is_empty() { old.to_owned() } else { new };
     let mut new = AliasRecord {
         name: new_or_old(params.name, &old.name),
@@ -157,6 +161,7 @@ async fn update_alias(
     if new == old && !changes_owner {
         return Ok(None);
     }
+
     check_mount_accessor(cx, &new.mount_accessor)?;
     if !changes_owner && has_alias_for_mount(&updated_owner, &new.mount_accessor) {
         return Err(Failure::bad_request(
@@ -173,6 +178,7 @@ async fn update_alias(
             ));
         }
     }
+
     new.changed = cx.request.now_ms;
     let id = new.id.clone();
     if !changes_owner {
@@ -183,6 +189,8 @@ async fn update_alias(
             canonical_id: updated_owner.id,
         })));
     }
+
+    // Move the alias to the other entity.
     let target = find_by_id::<Entity>(cx.store, &params.canonical_id).await?;
     let target = target.ok_or_else(|| {
         Failure::bad_request("given 'canonical_id' is not associated with an entity")
@@ -199,7 +207,7 @@ async fn update_alias(
     Ok(Some(Data(WriteAliasResponse { id, canonical_id })))
 }
 
-/// Shows one, of an entity or a group.
+/// Reads an entity alias or a group alias.
 pub(crate) async fn read_alias<R: IdentityRecord>(
     cx: Cx<'_>,
     IdentityIdPath { id }: IdentityIdPath,
@@ -211,7 +219,6 @@ pub(crate) async fn read_alias<R: IdentityRecord>(
     Ok(Data(AliasResponse::new(cx, owner.id(), alias)))
 }
 
-/// Removes one of an entity.
 pub(crate) async fn delete_alias(
     cx: Cx<'_>,
     IdentityIdPath { id }: IdentityIdPath,
@@ -224,7 +231,7 @@ pub(crate) async fn delete_alias(
     save_records(cx.store, &[old], &[new])
 }
 
-/// Lists those of entities or groups.
+/// Lists the IDs of the entity aliases or group aliases.
 pub(crate) async fn list_alias_ids<R: IdentityRecord>(
     cx: Cx<'_>,
     (): (),

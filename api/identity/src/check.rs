@@ -6,7 +6,7 @@ const MAX_METADATA_PAIRS: usize = 64;
 const MAX_KEY_BYTES: usize = 128;
 const MAX_VALUE_BYTES: usize = 512;
 
-/// As they are compared and shown: in small letters, sorted, each once.
+/// Normalizes policy names: trimmed, in lowercase, sorted and without duplicates. Rejects `root`.
 pub(crate) fn policies(names: Vec<String>, feature_level: u32) -> Result<Vec<String>, Failure> {
     let names = names.iter().map(|name| name.trim().fold_at(feature_level));
     let mut names: Vec<_> = names.filter(|name| !name.is_empty()).collect();
@@ -18,7 +18,7 @@ pub(crate) fn policies(names: Vec<String>, feature_level: u32) -> Result<Vec<Str
     Ok(names)
 }
 
-/// Metadata of an entity or a group (`of`).
+/// Validates the metadata of an entity or a group. `kind` names which, for the error message.
 pub(crate) fn metadata(kind: &str, metadata: &StringMap) -> Result<(), Failure> {
     let invalid = |reason: String| {
         Failure::bad_request_multierror(&format!("invalid {kind} metadata: {reason}"))
@@ -28,6 +28,7 @@ pub(crate) fn metadata(kind: &str, metadata: &StringMap) -> Result<(), Failure> 
             "metadata cannot contain more than {MAX_METADATA_PAIRS} key/value pairs"
         )));
     }
+
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"=/+_-".contains(&byte);
     for (key, value) in metadata {
         let reason = if key.is_empty() {
@@ -48,7 +49,7 @@ pub(crate) fn metadata(kind: &str, metadata: &StringMap) -> Result<(), Failure> 
     Ok(())
 }
 
-/// The operator's metadata of an alias.
+/// Validates the `custom_metadata` of an alias.
 pub(crate) fn custom_metadata(metadata: &StringMap) -> Result<(), Failure> {
     let invalid = |reason: String| {
         Failure::bad_request_multierror(&format!("custom_metadata validation failed: {reason}"))

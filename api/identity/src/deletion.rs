@@ -1,6 +1,6 @@
-//! Deletes entities, in steps if their pointers do not fit one Raft entry.
+//! Deletes entities, in batches if their index entries do not fit one Raft entry.
 //!
-//! Invariant: an entity that takes several steps is disabled by the first, so it gains no right by leaving a group that denies it.
+//! Invariant: if an entity takes several batches, the first disables it, so that it gains no capability by leaving a group that denies it.
 
 use std::slice::from_ref;
 
@@ -11,14 +11,14 @@ use super::records::{
     BATCH_BYTES, Entity, MAX_ENTRY_BYTES, PATH_BYTES, commit_if_fits, find_by_id, save_records,
 };
 
-/// Paths that one step deletes or is conditional on.
+/// The number of paths that one batch deletes or is conditional on.
 const MAX_PATHS_PER_BATCH: usize = BATCH_BYTES / PATH_BYTES;
-/// Paths that fit an entry under the default `max_entry_size`.
+/// The number of paths that fit a Raft entry under the default `max_entry_size`.
 const DEFAULT_ENTRY_PATHS: usize = 3 * MAX_PATHS_PER_BATCH;
 /// More paths than this fit no entry, however short they are.
 const MAX_ENTRY_PATHS: usize = MAX_ENTRY_BYTES / 64;
 
-/// Deletes those of `ids` that exist. The last step is left to the request's transaction.
+/// Deletes those of `ids` that exist. The last batch is committed with the request's transaction.
 pub(super) async fn delete_entities(
     store: &Transaction<'_>,
     ids: &[String],
@@ -26,7 +26,9 @@ pub(super) async fn delete_entities(
     if try_delete_atomically(store, ids).await? {
         return Ok(());
     }
-    let (mut batch, mut batch_paths) = (Vec::new(), 0);
+
+    let mut batch = Vec::new();
+    let mut batch_paths = 0;
     for id in ids {
         consume_budget().await;
         let mut entity = find_by_id::<Entity>(store, id).await?;
@@ -35,9 +37,11 @@ pub(super) async fn delete_entities(
             save_records(store, &std::mem::take(&mut batch), &[])?;
             store.commit_now().await?;
             batch_paths = 0;
-            // The next step must be conditional on it.
+            // Read the entity again, because the next batch must be conditional on it.
             entity = find_by_id(store, id).await?;
         }
+
+        // Remove links until the rest of the entity fits one batch.
         while let Some(old) =
             entity.take_if(|candidate| link_count(candidate) > MAX_PATHS_PER_BATCH)
         {
@@ -49,26 +53,28 @@ pub(super) async fn delete_entities(
             store.commit_now().await?;
             entity = find_by_id(store, id).await?;
         }
+
         batch_paths += entity_paths;
         batch.extend(entity);
     }
     save_records(store, &batch, &[])
 }
 
-/// Deletes them atomically. Returns `false` if that is too large: the transaction is then empty.
+/// Deletes the entities atomically. Returns `false` if that is too large: the transaction is then empty.
 async fn try_delete_atomically(store: &Transaction<'_>, ids: &[String]) -> Result<bool, Failure> {
-    let (mut entities, mut paths) = (Vec::new(), 0);
+    let mut entities = Vec::new();
+    let mut paths = 0;
     for id in ids {
         consume_budget().await;
         let entity = find_by_id::<Entity>(store, id).await?;
         paths += entity.as_ref().map_or(1, path_count);
         if paths > MAX_ENTRY_PATHS {
-            // Nothing is written: this drops the conditions.
+            // Nothing has been written, so this commit only drops the conditions.
             store.commit_now().await?;
             return Ok(false);
         }
         if let Some(mut entity) = entity {
-            // It takes memory, and no path depends on it.
+            // Drop the metadata to save memory. No path depends on it.
             entity.metadata = StringMap::default();
             entities.push(entity);
         }
@@ -81,12 +87,12 @@ fn link_count(entity: &Entity) -> usize {
     entity.groups.len() + entity.merged.len()
 }
 
-/// The condition, the record, its name and its external ID; two for each alias; one for each link.
+/// The number of paths that deleting `entity` involves: the condition, the record, its name and its external ID; two for each alias; one for each link.
 fn path_count(entity: &Entity) -> usize {
     4 + 2 * entity.aliases.len() + link_count(entity)
 }
 
-/// `entity`, disabled, and without as many links as one step deletes.
+/// Disables `entity`, and removes as many of its links as one batch deletes.
 fn without_one_batch_of_links(mut entity: Entity) -> Entity {
     entity.disabled = true;
     for _ in 0..MAX_PATHS_PER_BATCH {

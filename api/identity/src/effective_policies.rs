@@ -1,4 +1,4 @@
-//! Identity look-ups for logins and for the rights of tokens.
+//! Identity look-ups for logins and for the capabilities of tokens.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,18 +13,16 @@ use super::records::{
     find_group_id_by_alias, save_records,
 };
 
-/// Whom somebody who logs in turned out to be.
+/// The entity that a login resolved to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoginEntity {
-    /// Their entity.
+    /// The ID of the entity.
     pub entity_id: String,
-    /// What an entity that there was may do, or what templates say of it, has changed.
+    /// Whether the login changed an existing entity's groups or alias metadata, and so possibly the capabilities of its tokens.
     pub changed_rights: bool,
 }
 
-/// Finds or makes the entity of who logs in as `alias` through the mount of this accessor, notes what the auth method says of them now, and
-/// lets them join and leave external groups: they are in those of `group_aliases`, and no others of this mount. Writes only if
-/// something changes.
+/// Finds or creates the entity that logs in as `alias` through the mount with this accessor, and updates the alias's metadata. The entity's external groups of this mount become exactly those of `group_aliases`. Writes only if something changes.
 pub async fn resolve_login_entity(
     store: &Transaction<'_>,
     now_ms: u64,
@@ -35,6 +33,7 @@ pub async fn resolve_login_entity(
     if alias.name.is_empty() {
         return Err(Failure::bad_request("empty alias name"));
     }
+
     let old = find_by_alias::<Entity>(store, mount_accessor, &alias.name).await?;
     let mut new = match &old {
         Some(old) => old.clone(),
@@ -45,6 +44,7 @@ pub async fn resolve_login_entity(
             new
         }
     };
+
     let mut stored_alias = new.aliases.iter_mut();
     // An imported entity may have several aliases of one mount.
     if let Some(stored_alias) = stored_alias.find(|stored_alias| {
@@ -56,6 +56,7 @@ pub async fn resolve_login_entity(
         stored_alias.changed = now_ms;
     }
     new.groups = updated_group_ids(store, &new.groups, mount_accessor, group_aliases).await?;
+
     let is_changed = old.as_ref() != Some(&new);
     if is_changed {
         save_records(store, old.as_slice(), std::slice::from_ref(&new))?;
@@ -69,8 +70,7 @@ pub async fn resolve_login_entity(
 /// Updates the external groups of an entity when a token is renewed that the mount with this accessor issued at `issued_ms`. Returns whether
 /// they have changed.
 ///
-/// Without `group_aliases` the groups of the login are not known, so the entity only leaves those whose alias was deleted or has changed since.
-/// A changed alias still counts if its name is among `at_login`, which only imported tokens have. The entity joins no group by those.
+/// Without `group_aliases` the groups of the login are not known, so the entity only leaves those whose alias was deleted or has changed since. A changed alias still counts if its name is among `login_group_aliases`, which only imported tokens have. Those names never make the entity join a group.
 pub async fn refresh_groups(
     store: &Transaction<'_>,
     entity_id: &str,
@@ -80,6 +80,7 @@ pub async fn refresh_groups(
     let Some(old) = find_entity_or_merge_target(store, entity_id).await? else {
         return Ok(false);
     };
+
     let names = match group_aliases {
         Some(names) => names,
         None => {
@@ -102,6 +103,7 @@ pub async fn refresh_groups(
             names
         }
     };
+
     let groups = updated_group_ids(store, &old.groups, mount_accessor, &names).await?;
     if groups == old.groups {
         return Ok(false);
@@ -140,57 +142,57 @@ async fn updated_group_ids(
     Ok(groups)
 }
 
-/// All that an entity adds to the rights of its tokens.
+/// Everything that an entity contributes to the capabilities of its tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResolvedIdentity {
-    /// Who it is. Has another id than was asked for when that has become part of this one.
+    /// The entity. If the requested entity was merged into another, this is that other entity.
     pub entity: EntityAttributes,
     /// All groups that it is in, directly or through other groups.
     pub groups: Vec<GroupAttributes>,
-    /// Its own policies and those of all these groups: sorted, each once.
+    /// Its own policies and those of all these groups, sorted and without duplicates.
     pub policies: Vec<String>,
 }
 
-/// What templates of policies can say about an entity.
+/// The attributes of an entity that policy templates can use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntityAttributes {
-    /// Never changes.
+    /// The entity's ID, which never changes.
     pub id: String,
-    /// Can change.
+    /// The entity's name, which can change.
     pub name: String,
-    /// The operator's.
+    /// Metadata that the operator sets.
     pub metadata: StringMap,
-    /// Its tokens cannot be used.
+    /// Whether the entity's tokens are rejected.
     pub disabled: bool,
-    /// What auth methods call it, by accessor of their mount.
+    /// The entity's aliases, by mount accessor.
     pub aliases: BTreeMap<String, AliasAttributes>,
 }
 
-/// What templates of policies can say about an alias.
+/// The attributes of an alias that policy templates can use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AliasAttributes {
-    /// Never changes.
+    /// The alias's ID, which never changes.
     pub id: String,
-    /// What the auth method says.
+    /// The name that the auth method reports.
     pub name: String,
-    /// The auth method's.
+    /// Metadata that the auth method sets.
     pub metadata: StringMap,
-    /// The operator's.
+    /// Metadata that the operator sets.
     pub custom_metadata: StringMap,
 }
 
-/// What templates of policies can say about a group.
+/// The attributes of a group that policy templates can use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupAttributes {
-    /// Never changes.
+    /// The group's ID, which never changes.
     pub id: String,
-    /// Can change.
+    /// The group's name, which can change.
     pub name: String,
-    /// The operator's.
+    /// Metadata that the operator sets.
     pub metadata: StringMap,
 }
 
-/// Everything that rights depend on; `None` if the entity is gone.
+/// Resolves an entity's attributes, groups and policies. Returns `None` if the entity does not exist.
 pub async fn effective_policies(
     store: &Transaction<'_>,
     entity_id: &str,
@@ -198,6 +200,7 @@ pub async fn effective_policies(
     let Some(entity) = find_entity_or_merge_target(store, entity_id).await? else {
         return Ok(None);
     };
+
     let (mut groups, inherited) = direct_and_inherited_groups(store, &entity).await?;
     groups.extend(inherited);
     let mut policies: BTreeSet<_> = entity.policies.into_iter().collect();
@@ -210,6 +213,7 @@ pub async fn effective_policies(
         }
     };
     let groups = groups.into_iter().map(attributes).collect();
+
     // Of several aliases of one mount, the first counts.
     let aliases = entity.aliases.into_iter().rev().map(|alias| {
         let attributes = AliasAttributes {

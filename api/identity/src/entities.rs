@@ -18,7 +18,7 @@ use super::{
         AliasResponse, AliasSummary, IdentityListResponse, MAX_KEY_INFO_ENTRIES, non_empty,
     },
 };
-use crate::time::rfc3339 as time;
+use crate::time::rfc3339;
 
 /// Selects an entity, group or alias by ID.
 #[derive(Deserialize, JsonSchema)]
@@ -59,7 +59,7 @@ pub(crate) struct CreateEntityResponse {
 
 const MAX_EXTERNAL_ID_BYTES: usize = 512;
 
-/// Makes or changes one.
+/// Creates or updates an entity.
 pub(crate) async fn write_entity(
     cx: Cx<'_>,
     mut params: WriteEntityRequest,
@@ -78,9 +78,10 @@ pub(crate) async fn write_entity(
             "external_id is longer than {MAX_EXTERNAL_ID_BYTES} bytes"
         )));
     }
+
     let is_by_name = cx.request.path.starts_with("entity/name/");
     if is_by_name {
-        // Who may change what has this name may not change whatever they like.
+        // A policy that grants the path of one name must not reach another entity through `id`.
         params.id.clear();
     }
     let with_id = match params.id.as_str() {
@@ -95,8 +96,12 @@ pub(crate) async fn write_entity(
         external_id => find_by_external_id(store, external_id).await?,
     };
     let external_id_owner = with_external_id.as_ref().map(|entity| entity.id.clone());
-    // A policy for one entity's path must not reach another entity.
-    let with_id = with_id.or(with_external_id.filter(|_| !is_by_name));
+    // Nor must such a policy reach another entity through `external_id`.
+    let with_id = if is_by_name {
+        with_id
+    } else {
+        with_id.or(with_external_id)
+    };
     let with_name = match params.name.as_str() {
         "" => None,
         name => find_by_name::<Entity>(store, name).await?,
@@ -107,6 +112,7 @@ pub(crate) async fn write_entity(
         }
         (selected, named) => selected.or(named),
     };
+
     let now_ms = cx.request.now_ms;
     let mut new = match &old {
         Some(old) => old.clone(),
@@ -131,6 +137,7 @@ pub(crate) async fn write_entity(
     new.disabled = params.disabled.unwrap_or(new.disabled);
     new.changed = now_ms;
     save_records(store, old.as_slice(), std::slice::from_ref(&new))?;
+
     let response = match old {
         Some(_) => Response::default(),
         None => Response::from_data(&CreateEntityResponse {
@@ -191,8 +198,8 @@ impl EntityResponse {
             inherited_group_ids: inherited,
             merged_entity_ids: non_empty(&entity.merged),
             metadata: non_empty(&entity.metadata),
-            creation_time: time(entity.created),
-            last_update_time: time(entity.changed),
+            creation_time: rfc3339(entity.created),
+            last_update_time: rfc3339(entity.changed),
             namespace_id: cx.request.mounts.namespace_id().to_owned(),
             id: entity.id,
             name: entity.name,
@@ -202,7 +209,6 @@ impl EntityResponse {
     }
 }
 
-/// Shows one by its id.
 pub(crate) async fn read_entity(
     cx: Cx<'_>,
     IdentityIdPath { id }: IdentityIdPath,
@@ -211,7 +217,6 @@ pub(crate) async fn read_entity(
     EntityResponse::load(cx, entity).await.map(Data)
 }
 
-/// Shows one by its name.
 pub(crate) async fn read_entity_by_name(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
@@ -225,7 +230,7 @@ pub(crate) async fn read_entity_by_name(
     EntityResponse::load(cx, entity).await.map(Data)
 }
 
-/// Removes one, its aliases, and it from its groups.
+/// Deletes an entity with its aliases and group memberships.
 pub(crate) async fn delete_entity(
     cx: Cx<'_>,
     IdentityIdPath { id }: IdentityIdPath,
@@ -233,7 +238,6 @@ pub(crate) async fn delete_entity(
     deletion::delete_entities(cx.store, &[id]).await
 }
 
-/// The same by its name.
 pub(crate) async fn delete_entity_by_name(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
@@ -250,7 +254,6 @@ pub(crate) struct BatchDeleteEntitiesRequest {
     entity_ids: Vec<String>,
 }
 
-/// Removes many.
 pub(crate) async fn batch_delete_entities(
     cx: Cx<'_>,
     params: BatchDeleteEntitiesRequest,
@@ -271,7 +274,6 @@ pub(crate) struct EntityKeyInfo {
     aliases: Vec<AliasSummary>,
 }
 
-/// Lists ids.
 pub(crate) async fn list_entity_ids(
     cx: Cx<'_>,
     (): (),
@@ -297,7 +299,6 @@ impl strongroom_kit::Labeled for Entity {
     }
 }
 
-/// Lists names.
 pub(crate) async fn list_entity_names(
     cx: Cx<'_>,
     NamePath { name }: NamePath,

@@ -1,4 +1,4 @@
-//! `group-alias/…`: what auth methods call groups.
+//! `group-alias/…`: the names of external groups in auth methods.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -26,12 +26,13 @@ pub(crate) struct WriteGroupAliasRequest {
     canonical_id: String,
 }
 
-/// Makes or changes one.
+/// Creates or updates a group alias. Returns `None` if nothing changes.
 pub(crate) async fn write_group_alias(
     cx: Cx<'_>,
     params: WriteGroupAliasRequest,
 ) -> Result<Option<Data<WriteAliasResponse>>, Failure> {
-    let (store, now_ms) = (cx.store, cx.request.now_ms);
+    let store = cx.store;
+    let now_ms = cx.request.now_ms;
     let owner = match params.id.as_deref() {
         None => None,
         Some("") => return Err(Failure::bad_request("empty group alias ID")),
@@ -46,6 +47,7 @@ pub(crate) async fn write_group_alias(
     if params.mount_accessor.is_empty() {
         return Err(Failure::bad_request("missing mount_accessor"));
     }
+
     let old = owner.as_ref().and_then(|owner| owner.alias.clone());
     let changes_owner = !params.canonical_id.is_empty()
         && owner.as_ref().map(|owner| &owner.id) != Some(&params.canonical_id);
@@ -59,6 +61,7 @@ pub(crate) async fn write_group_alias(
         return Ok(None);
     }
     alias.changed = now_ms;
+
     let target = if changes_owner {
         let group = find_by_id::<Group>(store, &params.canonical_id).await?;
         let group = group
@@ -72,6 +75,7 @@ pub(crate) async fn write_group_alias(
     } else {
         None
     };
+
     check_mount_accessor(cx, &alias.mount_accessor)?;
     let conflicting = find_by_alias::<Group>(store, &alias.mount_accessor, &alias.name).await?;
     let conflicting = conflicting.and_then(|conflicting| conflicting.alias);
@@ -80,7 +84,8 @@ pub(crate) async fn write_group_alias(
             "this group alias name is already in use on that mount",
         ));
     }
-    // Who loses it is not who gets it.
+
+    // `previous_owner` is set only if the alias moves away from a group.
     let (previous_owner, next_owner) = if changes_owner {
         (owner, target)
     } else {
@@ -99,6 +104,7 @@ pub(crate) async fn write_group_alias(
     };
     new.alias = Some(alias);
     new.touch(now_ms);
+
     let mut after = vec![new];
     after.extend(
         previous_owner
@@ -116,7 +122,6 @@ fn without_alias(mut group: Group, now_ms: u64) -> Group {
     group
 }
 
-/// Removes one.
 pub(crate) async fn delete_group_alias(
     cx: Cx<'_>,
     IdentityIdPath { id }: IdentityIdPath,

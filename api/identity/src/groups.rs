@@ -16,7 +16,7 @@ use super::{
     },
     subgroups,
 };
-use crate::time::rfc3339 as time;
+use crate::time::rfc3339;
 
 /// Settings of a group. Omitted fields keep their values.
 #[derive(Clone, Default, Deserialize, JsonSchema)]
@@ -49,7 +49,7 @@ pub(crate) struct CreateGroupResponse {
     name: String,
 }
 
-/// A checked request, of which nothing is written yet.
+/// A validated request, of which nothing is written yet.
 struct GroupUpdate {
     old: Option<Group>,
     /// Its members are still the old ones.
@@ -57,10 +57,10 @@ struct GroupUpdate {
     member_changes: GroupMembershipChanges,
 }
 
-/// Times that members are removed in steps while other requests add some.
+/// How often a request starts over, for example because others add members while it removes them in batches.
 const MAX_RETRIES: usize = 4;
 
-/// Makes or changes one.
+/// Creates or updates a group.
 pub(crate) async fn write_group(
     cx: Cx<'_>,
     params: WriteGroupRequest,
@@ -75,6 +75,7 @@ pub(crate) async fn write_group(
             new,
             member_changes,
         } = update;
+
         let is_atomic = attempt == 0 && member_changes.might_fit_one_entry();
         if !is_atomic && member_changes.commit_removals_first(cx.store).await? {
             continue;
@@ -87,10 +88,14 @@ pub(crate) async fn write_group(
         } else {
             member_changes.apply(cx.store).await?;
         }
-        let (id, name) = (new.id, new.name);
-        return Ok(old
-            .is_none()
-            .then_some(Data(CreateGroupResponse { id, name })));
+
+        if old.is_some() {
+            return Ok(None);
+        }
+        return Ok(Some(Data(CreateGroupResponse {
+            id: new.id,
+            name: new.name,
+        })));
     }
     Err(Failure::Overtaken)
 }
@@ -98,12 +103,13 @@ pub(crate) async fn write_group(
 async fn prepare_update(cx: Cx<'_>, mut params: WriteGroupRequest) -> Result<GroupUpdate, Failure> {
     let store = cx.store;
     if cx.request.path.starts_with("group/name/") {
-        // Who may change what has this name may not change whatever they like.
+        // A policy that grants the path of one name must not reach another group through `id`.
         params.id = None;
     }
     if params.id.is_none() && params.name.as_deref() == Some("") {
         return Err(Failure::bad_request("empty group name"));
     }
+
     let name = params.name.unwrap_or_default();
     let with_name = match name.as_str() {
         "" => None,
@@ -117,6 +123,7 @@ async fn prepare_update(cx: Cx<'_>, mut params: WriteGroupRequest) -> Result<Gro
         }
         None => with_name.clone(),
     };
+
     let now_ms = cx.request.now_ms;
     let mut new = match &old {
         Some(old) => old.clone(),
@@ -138,6 +145,7 @@ async fn prepare_update(cx: Cx<'_>, mut params: WriteGroupRequest) -> Result<Gro
         check::metadata("group", &metadata)?;
         new.metadata = metadata;
     }
+
     if new.external {
         // `null` is what a read returns for no members. It must not remove those that logins have added.
         let is_null = |name: &str| {
@@ -146,12 +154,12 @@ async fn prepare_update(cx: Cx<'_>, mut params: WriteGroupRequest) -> Result<Gro
                 .get(name)
                 .is_some_and(serde_json::Value::is_null)
         };
-        params
-            .member_entity_ids
-            .take_if(|_| is_null("member_entity_ids"));
-        params
-            .member_group_ids
-            .take_if(|_| is_null("member_group_ids"));
+        if is_null("member_entity_ids") {
+            params.member_entity_ids = None;
+        }
+        if is_null("member_group_ids") {
+            params.member_group_ids = None;
+        }
     }
     if new.external && params.member_entity_ids.is_some() {
         return Err(Failure::bad_request(
@@ -163,6 +171,7 @@ async fn prepare_update(cx: Cx<'_>, mut params: WriteGroupRequest) -> Result<Gro
             "member groups can't be set for external groups",
         ));
     }
+
     let mut member_changes = GroupMembershipChanges::new(&new, now_ms);
     if let Some(ids) = params.member_entity_ids {
         member_changes.set_entities(store, ids).await?;
@@ -250,8 +259,8 @@ impl GroupResponse {
             member_entity_ids: non_empty(&entities),
             member_group_ids: non_empty(&subgroups),
             parent_group_ids: non_empty(&group.parents),
-            creation_time: time(group.created),
-            last_update_time: time(group.changed),
+            creation_time: rfc3339(group.created),
+            last_update_time: rfc3339(group.changed),
             modify_index: group.version,
             namespace_id: cx.request.mounts.namespace_id().to_owned(),
             id: group.id,
@@ -260,7 +269,6 @@ impl GroupResponse {
     }
 }
 
-/// Shows one by its id.
 pub(crate) async fn read_group(
     cx: Cx<'_>,
     IdentityIdPath { id }: IdentityIdPath,
@@ -269,7 +277,6 @@ pub(crate) async fn read_group(
     GroupResponse::load(cx, group).await.map(Data)
 }
 
-/// Shows one by its name.
 pub(crate) async fn read_group_by_name(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
@@ -283,7 +290,6 @@ pub(crate) async fn read_group_by_name(
     GroupResponse::load(cx, group).await.map(Data)
 }
 
-/// Removes one.
 pub(crate) async fn delete_group(
     cx: Cx<'_>,
     IdentityIdPath { id }: IdentityIdPath,
@@ -292,7 +298,6 @@ pub(crate) async fn delete_group(
     unlink_and_delete(cx, group).await
 }
 
-/// The same by its name.
 pub(crate) async fn delete_group_by_name(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
@@ -301,7 +306,7 @@ pub(crate) async fn delete_group_by_name(
     unlink_and_delete(cx, group).await
 }
 
-/// Its entities forget it when they log in.
+/// Deletes a group and its links to other groups. Member entities keep its ID until their next login.
 async fn unlink_and_delete(cx: Cx<'_>, mut current: Option<Group>) -> Result<(), Failure> {
     if let Some(group) = &current {
         let mut is_stale = false;
@@ -312,6 +317,7 @@ async fn unlink_and_delete(cx: Cx<'_>, mut current: Option<Group>) -> Result<(),
             current = find_by_id(cx.store, &group.id).await?;
         }
     }
+
     for attempt in 0..=MAX_RETRIES {
         let Some(group) = current else {
             return Ok(());
@@ -348,7 +354,6 @@ pub(crate) struct GroupKeyInfo {
     alias: Option<AliasSummary>,
 }
 
-/// Lists ids.
 pub(crate) async fn list_group_ids(
     cx: Cx<'_>,
     (): (),
@@ -376,7 +381,6 @@ impl strongroom_kit::Labeled for Group {
     }
 }
 
-/// Lists names.
 pub(crate) async fn list_group_names(
     cx: Cx<'_>,
     NamePath { name }: NamePath,

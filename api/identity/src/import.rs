@@ -1,6 +1,6 @@
 //! Stores identities that come from another server, with their IDs, times and keys.
 //!
-//! Nothing here reads storage. The caller makes sure that names, aliases and external IDs are unique, and that links lead somewhere.
+//! Nothing here reads storage. The caller ensures that names, aliases and external IDs are unique, and that every link refers to an existing record.
 
 use std::collections::BTreeSet;
 

@@ -1,18 +1,17 @@
 //! Internal: the identity store, with entities, their aliases, and groups. Mounted once, at `identity/`.
 //!
-//! An entity is one person or program. Auth methods know it by an alias each; what it may do besides what a login gives follows it and its
-//! groups whatever way it logs in.
+//! An entity is one user or application, with an alias in each auth method. Its tokens get the policies of the entity and of its groups in addition to their own, whichever auth method issued them.
 //!
 //! | file | |
 //! |---|---|
-//! | `records.rs` | what is stored, and how it is found |
+//! | `records.rs` | the stored entities, groups and aliases, and their indexes |
 //! | `subgroups.rs` | the links from a group to its subgroups |
-//! | `standing.rs` | what the rest of the server asks: who logs in, and what they may do |
-//! | `oidc/` | tokens that tell others who an entity is, and programs that people log in to through this server |
-//! | `mfa/` | a second factor at logins |
-//! | `import.rs` | what `operator import` stores |
+//! | `effective_policies.rs` | look-ups for the rest of the server: the entity of a login, and its policies |
+//! | `oidc/` | identity tokens, and the OIDC provider through which users log in to other applications |
+//! | `mfa/` | login MFA |
+//! | `import.rs` | stores the records of `operator import` |
 //! | `table.rs` | the table of endpoints |
-//! | the others | their handlers |
+//! | the others | the endpoints' handlers |
 #![cfg_attr(
     test,
     allow(

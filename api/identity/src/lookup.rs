@@ -1,4 +1,4 @@
-//! `lookup/…`: who has this id, this name or this alias?
+//! `lookup/…`: finds an entity or a group by ID, name or alias.
 
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -1,14 +1,13 @@
 //! Changes which entities and groups are in a group.
 //!
-//! Each one that joins or leaves is rewritten, so thousands do not fit one Raft entry, and are committed in steps.
+//! Each member that joins or leaves is rewritten, so thousands do not fit one Raft entry, and are committed in batches.
 //!
 //! Invariants
-//! - A change takes steps only if it does not fit one entry.
-//! - Every ID is checked before the first step.
-//! - Members leave before the group's policies change, and join after that. So between the steps each has the rights that it had
-//!   before the request, or those that it will have. A change in which one could leave by one path and join by another takes no steps.
-//! - Both sides of a link between two groups change in the same step. Only the parents of a deleted group may list it a little longer.
-//! - A step is conditional on the group, and on the absence of a cycle.
+//! - A change is split into batches only if it does not fit one entry.
+//! - Every ID is checked before the first batch.
+//! - Members leave before the group's policies change, and join after that. So between the batches each has the capabilities that it had before the request, or those that it will have. A change in which a member could leave by one path and join by another is never split.
+//! - Both sides of a link between two groups change in the same batch. Only the parents of a deleted group may list it a little longer.
+//! - A batch is conditional on the group, and on the absence of a cycle.
 //! - Repeating an interrupted request completes it.
 
 use std::collections::BTreeSet;
@@ -23,30 +22,30 @@ use super::{
     subgroups,
 };
 
-/// Bytes that a step and the group's own links take together, at most: a little less than the default `max_entry_size`.
+/// The limit for a batch and the group's own links together: a little less than the default `max_entry_size`.
 const ENTRY_BUDGET_BYTES: usize = 896 << 10;
-/// What a link to another group adds to a group's record.
+/// The size of a link to another group in a group's record.
 const LINK_BYTES: usize = 39;
-/// What a member adds besides its record: encrypted paths, a pointer and a condition.
+/// The estimated size of a member's change besides its record: encrypted paths, an index entry and a condition.
 const MEMBER_OVERHEAD_BYTES: usize = 700;
-/// By how much that may be too high.
+/// By how much [`MEMBER_OVERHEAD_BYTES`] may be too high.
 const OVERHEAD_MARGIN_BYTES: usize = 500;
-/// For a step that conflicts with logins of its entities.
+/// How often a batch is attempted, because it can conflict with logins of its entities.
 const MAX_BATCH_ATTEMPTS: usize = 8;
-/// Groups that the search for a cycle reads upward before it lists subgroups, which may be many.
+/// How many ancestors the search for a cycle reads before it lists subgroups, which may be many.
 const ANCESTORS_BEFORE_DESCENT: usize = 64;
 
-/// What joins or leaves a group.
+/// The entities and subgroups that join or leave a group.
 pub(super) struct GroupMembershipChanges {
     group_id: String,
     now_ms: u64,
-    /// What one entry holds besides the group's record.
+    /// The room in one Raft entry besides the group's record.
     available_bytes: usize,
-    /// Steps would fail before the last, because the group's record outgrows an entry.
+    /// Whether the group's record would outgrow an entry, so that a batch before the last would fail.
     exceeds_entry_size: bool,
     /// Whether subgroups that join are stored as rows.
     uses_rows: bool,
-    /// Those that leave come first.
+    /// Removals come before additions.
     changes: Vec<GroupMemberChange>,
 }
 
@@ -64,7 +63,7 @@ enum GroupMemberKind {
 }
 
 impl GroupMembershipChanges {
-    /// No changes yet. The functions that add some write nothing.
+    /// Starts with no changes. [`Self::set_entities`] and [`Self::set_subgroups`] add some, and write nothing.
     pub(super) fn new(group: &Group, now_ms: u64) -> Self {
         Self {
             group_id: group.id.clone(),
@@ -76,7 +75,7 @@ impl GroupMembershipChanges {
         }
     }
 
-    /// Adds what makes `ids` the member entities.
+    /// Adds the changes that make `ids` the member entities.
     pub(super) async fn set_entities(
         &mut self,
         store: &Transaction<'_>,
@@ -100,7 +99,7 @@ impl GroupMembershipChanges {
         Ok(())
     }
 
-    /// Adds what makes `ids` the member groups.
+    /// Adds the changes that make `ids` the member groups.
     pub(super) async fn set_subgroups(
         &mut self,
         store: &Transaction<'_>,
@@ -113,6 +112,7 @@ impl GroupMembershipChanges {
                 "a group cannot be its own member",
             ));
         }
+
         let current = subgroups::list_ids(store, group).await?;
         for id in desired.symmetric_difference(&current) {
             let is_addition = desired.contains(id);
@@ -128,7 +128,8 @@ impl GroupMembershipChanges {
                 ),
             }
         }
-        // Each step rewrites the group too.
+
+        // Each batch rewrites the group too.
         self.uses_rows = subgroups::uses_rows(store, group);
         let inline_count = if self.uses_rows { 0 } else { desired.len() };
         let link_count = group.parents.len() + group.members.len().max(inline_count);
@@ -137,12 +138,12 @@ impl GroupMembershipChanges {
         self.exceeds_entry_size = self.available_bytes == 0
             && grows
             && self.estimated_bytes(GroupMemberKind::Subgroup) > BATCH_BYTES;
+
         self.changes.sort_by_key(|change| change.is_addition);
         check_no_cycle(store, group, &self.changes).await
     }
 
-    /// Deletes `group`, which its last subgroups leave by these changes. It goes in the first commit, with all that it inherits, also
-    /// if its parents take further ones.
+    /// Deletes `group`, whose last subgroups these changes remove. The first commit deletes the group, and so all that it inherits, even if unlinking it from its parents takes further commits.
     pub(super) async fn delete_group(
         &self,
         store: &Transaction<'_>,
@@ -188,6 +189,7 @@ impl GroupMembershipChanges {
     ) -> Result<(), Failure> {
         self.write(store, &self.changes).await?;
         save_records(store, std::slice::from_ref(group), &[])?;
+
         let mut bytes = self.estimated_bytes(GroupMemberKind::Subgroup);
         for id in &group.parents {
             let len = stored_len::<Group>(store, id).await?;
@@ -222,14 +224,12 @@ impl GroupMembershipChanges {
     }
 
     fn needs_batches(&self) -> bool {
-        let (entities, subgroups) = (
-            self.estimated_bytes(GroupMemberKind::Entity),
-            self.estimated_bytes(GroupMemberKind::Subgroup),
-        );
+        let entities = self.estimated_bytes(GroupMemberKind::Entity);
+        let subgroups = self.estimated_bytes(GroupMemberKind::Subgroup);
         self.changes.len() > 1 && entities + subgroups > self.available_bytes
     }
 
-    /// Whether the changes seem to need steps, but could fit one entry. Only an attempt tells: sizes are estimates, and the limit is a setting.
+    /// Whether the changes seem to need batches, but could fit one entry. Only an attempt can decide: sizes are estimates, and the limit is a setting.
     pub(super) fn might_fit_one_entry(&self) -> bool {
         let bytes = self.estimated_bytes(GroupMemberKind::Entity)
             + self.estimated_bytes(GroupMemberKind::Subgroup);
@@ -245,11 +245,12 @@ impl GroupMembershipChanges {
         commit_if_fits(store).await
     }
 
-    /// Fails if the changes cannot be made in steps, or if a member could lack the group's `deny` rules between them.
+    /// Fails if the changes cannot be made in batches, or if a member could lack the group's `deny` rules between them.
     fn check_batching_is_safe(&self) -> Result<(), Failure> {
         if self.exceeds_entry_size {
             return Err(Failure::EntryTooLarge(format!(
-                "member_group_ids: a group cannot have more than {} member and parent groups at feature level 1",
+                "member_group_ids: a group cannot have more than {} member and parent groups at \
+                 feature level 1",
                 ENTRY_BUDGET_BYTES / LINK_BYTES
             )));
         }
@@ -263,14 +264,15 @@ impl GroupMembershipChanges {
             && self.estimated_bytes(GroupMemberKind::Subgroup) > 0
         {
             return Err(Failure::EntryTooLarge(
-                "member_group_ids: the change is too large to apply atomically (max_entry_size); add the new members in one request, and remove the old ones in another".to_owned(),
+                "member_group_ids: the change is too large to apply atomically (max_entry_size); \
+                 add the new members in one request, and remove the old ones in another"
+                    .to_owned(),
             ));
         }
         Ok(())
     }
 
-    /// If the changes need several steps, commits those in which members leave. Returns whether it has: what the request has read is
-    /// then no longer a condition of what it writes.
+    /// If the changes need several batches, commits the removals. Returns whether it has: the request's reads are then no longer conditions of its writes.
     pub(super) async fn commit_removals_first(
         &self,
         store: &Transaction<'_>,
@@ -290,7 +292,7 @@ impl GroupMembershipChanges {
         Ok(true)
     }
 
-    /// Adds the changes to the transaction or, if they need several steps, commits it and then them.
+    /// Adds the changes to the transaction or, if they need several batches, commits the transaction and then each batch.
     pub(super) async fn apply(&self, store: &Transaction<'_>) -> Result<(), Failure> {
         if !self.needs_batches() {
             return self.write(store, &self.changes).await;
@@ -305,7 +307,7 @@ impl GroupMembershipChanges {
         mut changes: &[GroupMemberChange],
     ) -> Result<(), Failure> {
         while !changes.is_empty() {
-            // A step with subgroups rewrites the group. If that lists them, the step takes all the room that the group leaves.
+            // A batch with subgroups rewrites the group. If its record lists them, the batch uses all the room that the record leaves.
             let len = stored_len::<Group>(store, &self.group_id).await;
             let len = len.map_err(|cause| self.partial_change_failure(&cause))?;
             let available_bytes = ENTRY_BUDGET_BYTES.saturating_sub(len.unwrap_or_default());
@@ -319,6 +321,7 @@ impl GroupMembershipChanges {
                 };
                 bytes <= limit.max(BATCH_BYTES / 16)
             });
+
             let (batch, rest) = changes.split_at(fitting.count().max(1));
             let committed = self.commit_batch(store, batch).await;
             committed.map_err(|cause| self.partial_change_failure(&cause))?;
@@ -369,7 +372,8 @@ impl GroupMembershipChanges {
         store: &Transaction<'_>,
         changes: &[GroupMemberChange],
     ) -> Result<(), Failure> {
-        let (mut before, mut after) = (Vec::new(), Vec::new());
+        let mut before = Vec::new();
+        let mut after = Vec::new();
         for change in changes
             .iter()
             .filter(|change| change.kind == GroupMemberKind::Entity)
@@ -383,6 +387,7 @@ impl GroupMembershipChanges {
             before.push(old);
             after.push(new);
         }
+
         if changes
             .iter()
             .any(|change| change.kind != GroupMemberKind::Entity)
@@ -400,7 +405,8 @@ impl GroupMembershipChanges {
         let group = store.get::<Group>(&self.group_id).await?;
         let mut group = group.ok_or(Failure::Overtaken)?;
         check_no_cycle(store, &group, changes).await?;
-        // All reads come first: each looks through the transaction's writes.
+
+        // All reads come first, because each read scans the transaction's writes.
         let mut members = Vec::new();
         for change in changes
             .iter()
@@ -408,7 +414,9 @@ impl GroupMembershipChanges {
         {
             members.push((change, find_by_id::<Group>(store, &change.member_id).await?));
         }
-        let (mut before, mut after) = (Vec::new(), Vec::new());
+
+        let mut before = Vec::new();
+        let mut after = Vec::new();
         for (change, old) in members {
             if change.is_addition && old.is_some() {
                 subgroups::link(store, &mut group, &change.member_id);
@@ -424,7 +432,8 @@ impl GroupMembershipChanges {
             before.push(old);
             after.push(new);
         }
-        // Also if it is unchanged: requests that have listed its rows are conditional on it.
+
+        // Write the group even if it is unchanged: requests that have listed its rows are conditional on it.
         store.put(&self.group_id, &group)?;
         save_records(store, &before, &after)
     }
@@ -461,14 +470,18 @@ async fn check_no_cycle(
             "cyclic relationship detected for member group ID {id:?}"
         )))
     };
+
     let mut ancestor_stack: Vec<_> = group.parents.iter().cloned().collect();
     let mut descendant_stack: Vec<_> = joining.iter().map(|id| ((*id).to_owned(), *id)).collect();
-    let (mut seen_ancestors, mut seen_descendants) = (BTreeSet::new(), BTreeSet::new());
+    let mut seen_ancestors = BTreeSet::new();
+    let mut seen_descendants = BTreeSet::new();
     let mut unexpanded = Vec::new();
     while let Some(parent) = ancestor_stack.pop() {
         if descendant_stack.is_empty() && unexpanded.is_empty() {
             break;
         }
+
+        // One step upward.
         if joining.contains(parent.as_str()) {
             return cycle_error(&parent);
         }
@@ -477,6 +490,8 @@ async fn check_no_cycle(
         {
             ancestor_stack.extend(record.parents.iter().cloned());
         }
+
+        // One step downward.
         if let Some((member, joining_id)) = descendant_stack.pop() {
             if member == group.id {
                 return cycle_error(joining_id);

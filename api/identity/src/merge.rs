@@ -1,4 +1,4 @@
-//! `entity/merge`: merges entities that are the same person or program.
+//! `entity/merge`: merges entities that are the same user or application.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +27,6 @@ pub(crate) struct MergeEntitiesRequest {
     force: bool,
 }
 
-/// Merges.
 pub(crate) async fn merge_entities(
     cx: Cx<'_>,
     params: MergeEntitiesRequest,
@@ -38,6 +37,7 @@ pub(crate) async fn merge_entities(
     if params.from_entity_ids.is_empty() {
         return Err(Failure::bad_request("missing entity ids to merge from"));
     }
+
     let old = find_by_id::<Entity>(cx.store, &params.to_entity_id).await?;
     let old = old.ok_or_else(|| Failure::bad_request("entity id to merge to is invalid"))?;
     let alias_ids_to_keep = params.conflicting_alias_ids_to_keep;
@@ -46,6 +46,7 @@ pub(crate) async fn merge_entities(
             "conflicting_alias_ids_to_keep needs exactly one ID in from_entity_ids",
         ));
     }
+
     let mut sources = Vec::new();
     for id in params.from_entity_ids.into_iter().collect::<BTreeSet<_>>() {
         if id == old.id {
@@ -61,6 +62,7 @@ pub(crate) async fn merge_entities(
     if alias_ids_to_keep.is_empty() {
         check_alias_conflicts(&old, &sources)?;
     }
+
     let mut new = old.clone();
     for entity in &sources {
         merge_into(&mut new, entity, &alias_ids_to_keep)?;
@@ -75,7 +77,7 @@ pub(crate) async fn merge_entities(
     })
 }
 
-/// No two of them have an alias for the same mount.
+/// Fails if two of the entities have an alias on the same mount.
 fn check_alias_conflicts(to: &Entity, from: &[Entity]) -> Result<(), Failure> {
     let mut conflicts = Vec::new();
     let mut mounts = BTreeSet::new();
@@ -84,7 +86,8 @@ fn check_alias_conflicts(to: &Entity, from: &[Entity]) -> Result<(), Failure> {
             let mount = &alias.mount_accessor;
             if !mounts.insert(mount) {
                 return Err(Failure::BadRequest(format!(
-                    "several source entities have an alias for the mount accessor {mount}; merge them separately"
+                    "several source entities have an alias for the mount accessor {mount}; merge \
+                     them separately"
                 )));
             }
             let conflicting = to
@@ -99,17 +102,19 @@ fn check_alias_conflicts(to: &Entity, from: &[Entity]) -> Result<(), Failure> {
             }));
         }
     }
+
     if conflicts.is_empty() {
         return Ok(());
     }
     Err(Failure::BadRequest(format!(
-        "{} errors occurred:\n\t* the entities have aliases on the same mount; merge one at a time, with conflicting_alias_ids_to_keep:\n{}\n",
+        "{} errors occurred:\n\t* the entities have aliases on the same mount; merge one at a \
+         time, with conflicting_alias_ids_to_keep:\n{}\n",
         conflicts.len() + 1,
         conflicts.concat()
     )))
 }
 
-/// Makes `from` a part of `to`.
+/// Adds the aliases, group memberships and merged IDs of `from` to `to`.
 fn merge_into(to: &mut Entity, from: &Entity, alias_ids_to_keep: &[String]) -> Result<(), Failure> {
     for alias in &from.aliases {
         let mut alias = alias.clone();
@@ -123,7 +128,8 @@ fn merge_into(to: &mut Entity, from: &Entity, alias_ids_to_keep: &[String]) -> R
             Some(target_alias) if alias_ids_to_keep.contains(&alias.id) => *target_alias = alias,
             Some(target_alias) => {
                 return Err(Failure::BadRequest(format!(
-                    "the aliases {} and {} have the same mount accessor; name one of them in conflicting_alias_ids_to_keep",
+                    "the aliases {} and {} have the same mount accessor; name one of them in \
+                     conflicting_alias_ids_to_keep",
                     alias.id, target_alias.id
                 )));
             }

@@ -1,12 +1,11 @@
 //! Runs a request of a recording. The tests of `strongroom-engines` include this file too.
 //!
-//! A recording has a request in one line (`PUT data/a {"data":{}}`) and its response in the next: status, then the body without what the
-//! pipeline adds. Times are written `TIME`, and long messages are Strongroom's own.
+//! A recording has a request in one line (`PUT data/a {"data":{}}`) and its response in the next: the status, then the body without the fields that the pipeline adds. Times are written `TIME`, and long messages are Strongroom's own.
 
 use serde_json::{Map, Value, json};
 use strongroom_kit::{Failure, Operation, Response, testing::TestMount};
 
-/// The answer to a line of a recording, as the next line has it.
+/// Runs a request line of a recording, and formats the response as a response line.
 pub(crate) fn answer(mount: &TestMount, request: &str) -> String {
     let mut parts = request.splitn(3, ' ');
     let operation = match parts.next().unwrap() {
@@ -62,7 +61,7 @@ fn body(response: &Response) -> (u16, Option<Value>) {
     (status.unwrap_or(200), Some(body))
 }
 
-/// `value` with `TIME` for every time, whose form is checked.
+/// Checks the format of every time in `value`, and replaces it with `TIME`.
 fn without_times(value: Value) -> Value {
     match value {
         Value::Object(fields) => fields

@@ -1,12 +1,10 @@
-//! What is stored of entities and groups, and how they are found.
+//! The stored entities and groups, and the indexes by which they are found.
 //!
 //! Invariants
-//! - Beside each record stand its pointers: paths that hold its id. Only [`save`] writes pointers: it compares what a record put there
-//!   before with what it puts there now. Storage holds nothing else but the rows of `subgroups.rs`.
-//! - Who is in a group is said by the entity, with a pointer for each of its groups. So joining one does not rewrite a list that may
-//!   be long, and two who join at once are not in each other's way.
-//! - An entity may name a group that is gone, until its next login. Ids are never used again, so that this means nothing.
-//! - Names are compared without case, and stand in paths as hashes: any name will do.
+//! - Each record has index entries: paths that hold its ID. Only [`save_records`] writes them, by comparing a record's old entries with its new ones. Storage holds nothing else but the rows of `subgroups.rs`.
+//! - An entity's record lists its groups, with an index entry for each. So joining a group does not rewrite a member list that may be long, and concurrent joins do not conflict.
+//! - An entity may name a deleted group until its next login. IDs are never reused, so this has no effect.
+//! - Names are compared without regard to case. Paths contain their hashes, so a name may have any characters.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,14 +23,14 @@ use strongroom_kit::{
 };
 use tokio::task::coop::consume_budget;
 
-/// Bytes that one step of a large change adds to the Raft log, roughly: a quarter of the default `max_entry_size`.
+/// The approximate size of one batch of a large change in the Raft log: a quarter of the default `max_entry_size`.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
-/// What an encrypted path adds to a Raft entry, roughly.
+/// The approximate size of an encrypted path in a Raft entry.
 pub(super) const PATH_BYTES: usize = 350;
 /// The highest value of `max_entry_size`.
 pub(super) const MAX_ENTRY_BYTES: usize = 4 << 20;
 
-/// Somebody: a person or a program, whatever way they log in.
+/// One user or application across auth methods.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entity {
     pub(crate) id: String,
@@ -40,17 +38,18 @@ pub(crate) struct Entity {
     pub(crate) metadata: StringMap,
     pub(crate) policies: Vec<String>,
     pub(crate) disabled: bool,
-    /// Its ID in another system, unique among entities. Empty: none.
+    /// Its ID in another system, unique among entities, or empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) external_id: String,
     /// At most one for each mount, unless it was imported with more.
     pub(crate) aliases: Vec<AliasRecord>,
-    /// Groups that it is in itself.
+    /// The IDs of the groups that it is a direct member of.
     pub(crate) groups: BTreeSet<String>,
-    /// Entities that have become part of this one: their tokens are this one's.
+    /// The IDs of the entities that were merged into this one. Their tokens now belong to it.
     pub(crate) merged: Vec<String>,
-    /// In milliseconds, as all times here.
+    /// The creation time. All times in these records are milliseconds since the Unix epoch.
     pub(crate) created: u64,
+    /// The time of the last update.
     pub(crate) changed: u64,
 }
 
@@ -59,40 +58,40 @@ pub(crate) struct Entity {
 pub(crate) struct Group {
     pub(crate) id: String,
     pub(crate) name: String,
-    /// Who is in it is said by an auth method at login, through the alias.
+    /// Whether an auth method decides the members at login, through the group's alias.
     pub(crate) external: bool,
     pub(crate) metadata: StringMap,
     pub(crate) policies: Vec<String>,
     pub(crate) alias: Option<AliasRecord>,
-    /// Groups that this one is in. They say the same from their side.
+    /// The IDs of the groups that this one is a direct member of. Each of them stores the reverse link.
     pub(crate) parents: BTreeSet<String>,
-    /// The subgroups that the record itself lists, as feature level 1 requires. `subgroups::of` returns all.
+    /// The subgroups that the record itself lists, as feature level 1 requires. `subgroups::list_ids` returns all.
     pub(crate) members: BTreeSet<String>,
     /// Whether it may have subgroups that are stored as rows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_subgroup_rows: bool,
     pub(crate) created: u64,
     pub(crate) changed: u64,
-    /// Counts the changes.
+    /// The number of updates, which responses call `modify_index`.
     pub(crate) version: u64,
 }
 
-/// What an auth method calls an entity or a group.
+/// The name of an entity or a group in an auth method.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AliasRecord {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) mount_accessor: String,
-    /// The auth method's.
+    /// Metadata that the auth method sets.
     pub(crate) metadata: StringMap,
-    /// The operator's.
+    /// Metadata that the operator sets.
     pub(crate) custom_metadata: StringMap,
     /// The user's ID at the identity provider, and that provider. Only operators set them.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) external_id: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) issuer: String,
-    /// Entities that it has belonged to before they were merged into another.
+    /// The IDs of the entities that it belonged to before they were merged into another.
     pub(crate) merged_from: Vec<String>,
     pub(crate) created: u64,
     pub(crate) changed: u64,
@@ -116,7 +115,7 @@ pub(crate) trait IdentityRecord: StoredRecord {
     fn id(&self) -> &str;
     fn name(&self) -> &str;
     fn aliases(&self) -> &[AliasRecord];
-    /// Pointers besides those for name and aliases.
+    /// The paths of its index entries, other than those for its name and aliases.
     fn extra_index_paths(&self) -> Vec<String>;
 }
 
@@ -171,12 +170,12 @@ impl IdentityRecord for Group {
     }
 }
 
-/// For each group a folder with the entities that are in it.
+/// Has a folder for each group, with an index entry for each member entity.
 const MEMBER_PREFIX: &str = "member/";
-/// Entities that are part of others.
+/// Maps the ID of a merged entity to the entity that it was merged into.
 const MERGED_PREFIX: &str = "merged/";
 
-/// Entities by `external_id`, in which case matters.
+/// Indexes entities by `external_id`, which is case-sensitive.
 const EXTERNAL_ID_PREFIX: &str = "entity-external-id/";
 
 fn external_id_index_path(external_id: &str) -> String {
@@ -204,13 +203,13 @@ pub fn entity_alias_folder(mount_accessor: &str) -> String {
     folder
 }
 
-/// Whether a path of the identity store holds a group or a pointer to one. Only the endpoints for groups and their aliases write there.
+/// Whether a path of the identity store holds a group or an index entry for one. Only the endpoints for groups and their aliases write there.
 #[must_use]
 pub fn is_group_path(path: &str) -> bool {
     path.starts_with(Group::FOLDER)
 }
 
-/// The folder of pointers for the ids of aliases.
+/// The folder of the index by alias ID.
 pub(crate) fn alias_id_folder<R: IdentityRecord>() -> String {
     [R::FOLDER, "-alias"].concat()
 }
@@ -238,7 +237,7 @@ impl IdentityNameKey<'_> {
         }])
     }
 
-    /// Has the legacy form of the name at every feature level, so that records of all versions are found alike.
+    /// Uses the legacy case form of the name at every feature level, so that records of all versions are found alike.
     fn index_path<R: IdentityRecord>(self) -> String {
         match self.mount_accessor {
             Some(mount_accessor) => alias_name_index_path::<R>(mount_accessor, self.name),
@@ -246,7 +245,7 @@ impl IdentityNameKey<'_> {
         }
     }
 
-    /// A second pointer, by Vault's form, for the few names in which that differs.
+    /// A second index entry, by Vault's case folding, for the few names in which that differs from the legacy form.
     fn folded_index_path<R: IdentityRecord>(self) -> String {
         let (mount, name) = (
             self.mount_accessor.unwrap_or_default(),
@@ -279,7 +278,7 @@ impl IdentityNameKey<'_> {
         if id.is_some() || !case::has_variants(&folded) {
             return Ok(id.map(|id| String::from_utf8_lossy(&id).into_owned()));
         }
-        // Version 0.2.0 leaves the second pointer of an imported record behind when it renames the record.
+        // Version 0.2.0 leaves the folded index entry of an imported record behind when it renames the record, so the name is checked.
         let record = find_by_index_path::<R>(store, &self.folded_index_path::<R>()).await?;
         let is_same = |key: IdentityNameKey<'_>| {
             key.mount_accessor == self.mount_accessor && key.name.fold_case() == folded
@@ -299,7 +298,7 @@ impl IdentityNameKey<'_> {
     }
 }
 
-/// The second pointers of `records`, with their IDs.
+/// The folded index paths of `records`, each with the record's ID.
 fn folded_index_entries<R: IdentityRecord>(records: &[R]) -> Vec<(String, &str)> {
     let mut entries = Vec::new();
     for record in records {
@@ -310,7 +309,7 @@ fn folded_index_entries<R: IdentityRecord>(records: &[R]) -> Vec<(String, &str)>
     entries
 }
 
-/// All that `records` have in storage.
+/// All paths and values that `records` have in storage, including their index entries.
 pub(crate) fn storage_entries<R: IdentityRecord>(
     records: &[R],
 ) -> Result<BTreeMap<String, ZeroizingVec>, Failure> {
@@ -333,8 +332,7 @@ pub(crate) fn storage_entries<R: IdentityRecord>(
     Ok(entries)
 }
 
-/// Makes storage hold `after` instead of `before`: in one call all that take something from each other. Read before, not after: looking for
-/// own writes takes time.
+/// Replaces the records `before` with `after`, and updates their index entries. Records that take a name or alias from each other must be saved in one call. Do all reads first: a later read has to scan the transaction's writes.
 pub(crate) fn save_records<R: IdentityRecord>(
     store: &Transaction<'_>,
     before: &[R],
@@ -347,12 +345,14 @@ pub(crate) fn save_records<R: IdentityRecord>(
         }
     }
     if case::stores_folded(store.feature_level()) {
-        // Even if the name is unchanged: a record from a lower level has none.
+        // Write them even if the name is unchanged: a record from a lower feature level has none.
         for (path, id) in folded {
             store.write(path, Some(ZeroizingVec::new(id.as_bytes().to_vec())), false);
         }
     }
-    let (before, after) = (storage_entries(before)?, storage_entries(after)?);
+
+    let before = storage_entries(before)?;
+    let after = storage_entries(after)?;
     for path in before.keys().filter(|path| !after.contains_key(*path)) {
         store.write(path.clone(), None, false);
     }
@@ -372,7 +372,7 @@ pub(super) async fn commit_if_fits(store: &Transaction<'_>) -> Result<bool, Fail
     }
 }
 
-/// The one with this id, whatever a client has sent as such.
+/// Finds a record by an ID that may come from a request. A malformed ID finds nothing.
 pub(crate) async fn find_by_id<R: IdentityRecord>(
     store: &Transaction<'_>,
     id: &str,
@@ -383,7 +383,7 @@ pub(crate) async fn find_by_id<R: IdentityRecord>(
     store.get(id).await
 }
 
-/// Bytes of the one with this ID, if there is one. The request is not conditional on it.
+/// The stored size of the record with this ID, if it exists. The request is not conditional on it.
 pub(crate) async fn stored_len<R: IdentityRecord>(
     store: &Transaction<'_>,
     id: &str,
@@ -391,7 +391,7 @@ pub(crate) async fn stored_len<R: IdentityRecord>(
     if id.len() > 64 || !is_generic_name(id) {
         return Ok(None);
     }
-    // Called for each of many, and a read from memory does not yield.
+    // Callers loop over many records, and a read from memory does not yield.
     consume_budget().await;
     let stored = store
         .read_untracked(&[R::FOLDER, "/", id].concat(), false)
@@ -410,7 +410,6 @@ async fn find_by_index_path<R: IdentityRecord>(
     find_by_id(store, id).await
 }
 
-/// The one with this name.
 pub(crate) async fn find_by_name<R: IdentityRecord>(
     store: &Transaction<'_>,
     name: &str,
@@ -423,7 +422,6 @@ pub(crate) async fn find_by_name<R: IdentityRecord>(
     .await
 }
 
-/// The entity with this `external_id`.
 pub(crate) async fn find_by_external_id(
     store: &Transaction<'_>,
     external_id: &str,
@@ -431,7 +429,7 @@ pub(crate) async fn find_by_external_id(
     find_by_index_path(store, &external_id_index_path(external_id)).await
 }
 
-/// The one with the alias of this id.
+/// Finds the record that has the alias with this ID.
 pub(crate) async fn find_by_alias_id<R: IdentityRecord>(
     store: &Transaction<'_>,
     id: &str,
@@ -442,7 +440,7 @@ pub(crate) async fn find_by_alias_id<R: IdentityRecord>(
     find_by_index_path(store, &[&alias_id_folder::<R>(), "/", id].concat()).await
 }
 
-/// The one that a mount calls so.
+/// Finds the record that has an alias of this name on the mount.
 pub(crate) async fn find_by_alias<R: IdentityRecord>(
     store: &Transaction<'_>,
     mount_accessor: &str,
@@ -457,7 +455,7 @@ pub(crate) async fn find_by_alias<R: IdentityRecord>(
     .await
 }
 
-/// The ID of the group that a mount calls so.
+/// Finds the ID of the group that has an alias of this name on the mount.
 pub(crate) async fn find_group_id_by_alias(
     store: &Transaction<'_>,
     mount_accessor: &str,
@@ -472,7 +470,7 @@ pub(crate) async fn find_group_id_by_alias(
     .await
 }
 
-/// The entity with this id, or the one that it has become part of.
+/// Finds the entity with this ID, or the one that it was merged into.
 pub(crate) async fn find_entity_or_merge_target(
     store: &Transaction<'_>,
     id: &str,
@@ -485,7 +483,7 @@ pub(crate) async fn find_entity_or_merge_target(
     }
 }
 
-/// Ids of the entities that are in a group themselves.
+/// The IDs of the entities that are direct members of a group.
 pub(crate) async fn member_entity_ids(
     store: &Transaction<'_>,
     group_id: &str,
@@ -494,12 +492,13 @@ pub(crate) async fn member_entity_ids(
     Ok(ids.into_iter().collect())
 }
 
-/// The groups that an entity is in itself, and those that these are in. They stay parsed: one may list thousands of subgroups.
+/// The groups that an entity is a direct member of, and their ancestors. Uses the cached, parsed records, because one may list thousands of subgroups.
 pub(crate) async fn direct_and_inherited_groups(
     store: &Transaction<'_>,
     entity: &Entity,
 ) -> Result<(Vec<Arc<Group>>, Vec<Arc<Group>>), Failure> {
-    let (mut direct, mut inherited) = (Vec::new(), Vec::new());
+    let mut direct = Vec::new();
+    let mut inherited = Vec::new();
     let mut visited = entity.groups.clone();
     let mut pending = Vec::new();
     for id in &entity.groups {
@@ -508,6 +507,7 @@ pub(crate) async fn direct_and_inherited_groups(
             direct.push(group);
         }
     }
+
     while let Some(id) = pending.pop() {
         if !visited.insert(id.clone()) {
             continue;
@@ -520,7 +520,7 @@ pub(crate) async fn direct_and_inherited_groups(
     Ok((direct, inherited))
 }
 
-/// A name for who was given none, as `entity_1f0c9a3e`.
+/// Generates an unused name, such as `entity_1f0c9a3e`.
 pub(crate) async fn generate_unique_name<R: IdentityRecord>(
     store: &Transaction<'_>,
 ) -> Result<String, Failure> {
@@ -541,7 +541,7 @@ pub(crate) async fn generate_unique_name<R: IdentityRecord>(
 }
 
 impl Entity {
-    /// A new one; without a name it gets one.
+    /// Creates an entity, without storing it. If `name` is empty, one is generated.
     pub(crate) async fn new(
         store: &Transaction<'_>,
         name: &str,
@@ -562,7 +562,7 @@ impl Entity {
 }
 
 impl Group {
-    /// A new one; without a name it gets one.
+    /// Creates a group, without storing it. If `name` is empty, one is generated.
     pub(crate) async fn new(
         store: &Transaction<'_>,
         name: &str,
@@ -586,5 +586,5 @@ impl Group {
     }
 }
 
-/// Where each entity has a value of its own.
+/// The folder in which each entity has exactly one value.
 pub const ENTITY_FOLDER: &str = Entity::FOLDER;

@@ -1,4 +1,4 @@
-//! How aliases and lists are shown.
+//! The response types for aliases and lists.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use serde::Serialize;
 use strongroom_kit::{Cx, Failure, fields::StringMap};
 
 use super::records::AliasRecord;
-use crate::time::rfc3339 as time;
+use crate::time::rfc3339;
 
-/// Lists that are longer have names only: what stands beside them takes a read each.
+/// Longer lists omit `key_info`, because each of its entries takes a read.
 pub(crate) const MAX_KEY_INFO_ENTRIES: usize = 10_000;
 
-/// `None` if there is nothing, as in Vault.
+/// `None` for an empty value, which Vault returns as `null`.
 pub(crate) fn non_empty<T: Default + PartialEq + Clone>(value: &T) -> Option<T> {
     (*value != T::default()).then(|| value.clone())
 }
@@ -28,7 +28,7 @@ pub(crate) struct IdentityListResponse<T> {
 }
 
 impl<T> IdentityListResponse<T> {
-    /// 404 if there are none.
+    /// Fails with 404 if `keys` is empty.
     pub(crate) fn new(keys: Vec<String>, key_info: BTreeMap<String, T>) -> Result<Self, Failure> {
         if keys.is_empty() {
             return Err(Failure::NotFound);
@@ -143,8 +143,8 @@ impl AliasResponse {
             external_id: alias.external_id.clone(),
             issuer: alias.issuer.clone(),
             merged_from_canonical_ids: non_empty(&alias.merged_from),
-            creation_time: time(alias.created),
-            last_update_time: time(alias.changed),
+            creation_time: rfc3339(alias.created),
+            last_update_time: rfc3339(alias.changed),
             namespace_id: cx.request.mounts.namespace_id().to_owned(),
         }
     }

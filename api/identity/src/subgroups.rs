@@ -1,7 +1,6 @@
-//! Which groups are directly in a group.
+//! The links from a group to its direct subgroups.
 //!
-//! A subgroup names its parents in its own record, and rights depend on that alone. The other direction is an empty row for each link or,
-//! at feature level 1, a list in the parent's record.
+//! A subgroup names its parents in its own record, and capabilities depend on that alone. The other direction is an empty row for each link or, at feature level 1, a list in the parent's record.
 //!
 //! Invariants
 //! - The subgroups are those in the list and those that have a row. A link may be in both, so it is removed from both.
@@ -70,8 +69,7 @@ pub(super) fn unlink(store: &Transaction<'_>, parent: &mut Group, id: &str) {
     }
 }
 
-/// Moves a long list from the record of the group `id` into rows, in commits that change no membership. Returns whether it has tried:
-/// what the request has read is then no longer a condition of what it writes. The request must not have written anything.
+/// Moves a long list from the record of the group `id` into rows, in commits that change no membership. Returns whether it has tried: the request's reads are then no longer conditions of its writes. The request must not have written anything.
 pub(super) async fn convert_list_to_rows(
     store: &Transaction<'_>,
     id: &str,
@@ -79,8 +77,9 @@ pub(super) async fn convert_list_to_rows(
     if !allows_rows(store) || !has_long_list(store, id).await? {
         return Ok(false);
     }
+
     let mut last_id = String::new();
-    // The list is emptied last, so that the record is written twice however many steps there are.
+    // The list is emptied last, so that the record is written only twice however many batches there are.
     while let Some(group) = store.get_cached::<Group>(id).await? {
         let rest = group
             .members
@@ -106,7 +105,8 @@ pub(super) async fn convert_list_to_rows(
                 store.put(id, &emptied)?;
             }
         }
-        // Under a `max_entry_size` that is too low for a step, the list stays in use.
+
+        // Under a `max_entry_size` that is too low for a batch, the list stays in use.
         if !commit_if_fits(store).await? || is_done {
             break;
         }
@@ -114,7 +114,7 @@ pub(super) async fn convert_list_to_rows(
     Ok(true)
 }
 
-/// The request is not conditional on the result.
+/// Whether the group's record lists enough subgroups to convert. The request is not conditional on the result.
 async fn has_long_list(store: &Transaction<'_>, id: &str) -> Result<bool, Failure> {
     // Called for each of many parents, and a read from memory does not yield.
     consume_budget().await;

@@ -12,7 +12,7 @@ use crate::{
 /// The result of [`endpoints`].
 pub static TABLE: LazyLock<Endpoints> = LazyLock::new(endpoints);
 
-/// The table.
+/// Builds the table of the identity store's endpoints.
 #[must_use]
 pub fn endpoints() -> Endpoints {
     let description =
@@ -52,7 +52,7 @@ fn entity_rows() -> impl IntoIterator<Item = Endpoint> {
     ]
 }
 
-/// `alias` and `persona` are older names.
+/// `alias` and `persona` are older names of `entity-alias`.
 fn alias_rows() -> impl IntoIterator<Item = Endpoint> {
     macro_rules! rows {
         ($($name:literal)*) => {[$(

@@ -1,8 +1,8 @@
-//! Times in responses.
+//! Formats the times in responses.
 
 use jiff::Timestamp;
 
-/// RFC 3339; empty for what lies after the year 9999.
+/// Formats milliseconds since the Unix epoch as RFC 3339. Returns an empty string for a time after the year 9999.
 #[must_use]
 pub fn rfc3339(ms: u64) -> String {
     let time = i64::try_from(ms).map(Timestamp::from_millisecond);

@@ -1,4 +1,4 @@
-//! Time-based one-time codes (RFC 6238), and what authenticator apps are set up with.
+//! Time-based one-time passwords (RFC 6238), and the URLs and QR codes that set up authenticator apps.
 
 use std::sync::LazyLock;
 
@@ -70,7 +70,7 @@ static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
     specification.encoding().unwrap_or(BASE32_NOPAD)
 });
 
-/// The bytes of a key as apps show it; `None`: it is none.
+/// Decodes a base32 key, ignoring case and padding. Returns `None` if it is malformed or empty.
 pub fn decode(key: &str) -> Option<Zeroizing<Vec<u8>>> {
     let key = Zeroizing::new(
         encoding::trimmed(key)
@@ -81,22 +81,22 @@ pub fn decode(key: &str) -> Option<Zeroizing<Vec<u8>>> {
     Some(Zeroizing::new(bytes)).filter(|bytes| !bytes.is_empty())
 }
 
-/// A key as apps take it.
+/// Encodes a key as base32 without padding, as authenticator apps expect.
 pub fn encode(key: &[u8]) -> Zeroizing<String> {
     Zeroizing::new(BASE32_NOPAD.encode(key))
 }
 
 impl TotpParameters {
-    /// Number of the period that a time (seconds since the Unix epoch) lies in.
+    /// The number of the time step that contains `now`, which is in seconds since the Unix epoch.
     pub fn time_step(&self, now: u64) -> u64 {
         now / self.period.max(1)
     }
 
-    /// The code of a period.
+    /// Computes the code for a time step.
     pub fn code(&self, key: &[u8], step: u64) -> Zeroizing<String> {
         let key = hmac::Key::new(self.algorithm.hmac(), key);
         let mac = hmac::sign(&key, &step.to_be_bytes());
-        // RFC 4226, 5.3: the last four bits say where the number begins.
+        // RFC 4226, 5.3 (dynamic truncation): the last four bits are the offset of the number.
         let mac = mac.as_ref();
         let offset = usize::from(mac.last().copied().unwrap_or_default() & 0xf);
         let bytes = mac
@@ -108,7 +108,7 @@ impl TotpParameters {
         Zeroizing::new(format!("{number:0width$}"))
     }
 
-    /// The period that `code` is of, if it is good now.
+    /// The time step within `skew` of `now` for which `code` is valid, if there is one.
     pub fn find_matching_step(&self, key: &[u8], code: &str, now: u64) -> Option<u64> {
         let step = self.time_step(now);
         let mut steps = step.saturating_sub(self.skew)..=step.saturating_add(self.skew);
@@ -118,10 +118,9 @@ impl TotpParameters {
         })
     }
 
-    /// What an app is set up with.
+    /// The `otpauth://` URL that sets up an authenticator app. It contains the key.
     pub fn url(&self, key: &str, issuer: &str, account: &str) -> Secret {
-        let encode_component =
-            |encode_component| utf8_percent_encode(encode_component, URL_ENCODE_SET);
+        let encode_component = |text| utf8_percent_encode(text, URL_ENCODE_SET);
         Secret::from(format!(
             "otpauth://totp/{}:{}?algorithm={}&digits={}&issuer={}&period={}&secret={key}",
             encode_component(issuer),
@@ -141,7 +140,7 @@ const URL_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~')
     .remove(b'@');
 
-/// Modules of white that a QR code has around it.
+/// The width of the white border around a QR code, in modules.
 const QUIET_ZONE_MODULES: usize = 4;
 
 /// The QR code of `url`, drawn in the CPU pool; none if `size` is 0.
@@ -155,11 +154,12 @@ pub async fn barcode_on_cpu_pool(url: &Secret, size: u32) -> Result<Option<Secre
         .map(Some)
 }
 
-/// `text` as a QR code: a PNG of so many pixels in base64.
+/// Renders `text` as a QR code: a PNG image of `size` by `size` pixels, in base64.
 pub fn barcode(text: &str, size: u32) -> Result<Secret, Failure> {
     let failed = |_| Failure::Internal("failed to generate a QR code".to_owned());
     let code = QrCode::new(text)
         .map_err(|_| Failure::bad_request("the otpauth URL is too long for a QR code"))?;
+
     let modules = code.width();
     let pixels = usize::try_from(size).unwrap_or_default();
     let scale = match pixels / (modules + 2 * QUIET_ZONE_MODULES) {
@@ -171,6 +171,7 @@ pub fn barcode(text: &str, size: u32) -> Result<Secret, Failure> {
             "qr_size is too small: this QR code needs {modules}x{modules} pixels"
         )));
     }
+
     let colors = code.to_colors();
     let padding = (pixels - modules * scale) / 2;
     let module = |pixel: usize| {
@@ -181,7 +182,8 @@ pub fn barcode(text: &str, size: u32) -> Result<Secret, Failure> {
         let index = module(y).zip(module(x)).map(|(y, x)| y * modules + x);
         index.and_then(|index| colors.get(index)) == Some(&Color::Dark)
     };
-    // One bit for each pixel, a line at a time; a bit that is set is white.
+
+    // One bit for each pixel, row by row. A set bit is white.
     let mut image = Vec::with_capacity(pixels * pixels.div_ceil(8));
     for y in 0..pixels {
         for byte in 0..pixels.div_ceil(8) {
@@ -189,6 +191,7 @@ pub fn barcode(text: &str, size: u32) -> Result<Secret, Failure> {
             image.push(bits.sum());
         }
     }
+
     let mut file = Vec::new();
     let mut encoder = png::Encoder::new(&mut file, size, size);
     encoder.set_color(png::ColorType::Grayscale);

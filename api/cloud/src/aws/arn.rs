@@ -1,6 +1,6 @@
 //! Amazon Resource Names of IAM users and roles, and of a role's sessions.
 
-/// Whom an ARN names. A name is unique in its account, whatever its path.
+/// The IAM user or role that an ARN names. A name is unique in its account, regardless of its path.
 #[derive(Debug, PartialEq, Eq)]
 pub struct IamArn<'a> {
     pub partition: &'a str,
@@ -10,7 +10,7 @@ pub struct IamArn<'a> {
 }
 
 impl<'a> IamArn<'a> {
-    /// `None` for all else, such as federated users, who choose their own names.
+    /// Returns `None` for any other ARN, such as that of a federated user, who can choose their own name.
     pub fn parse(text: &'a str) -> Option<Self> {
         let parts: Vec<_> = text.splitn(6, ':').collect();
         let ["arn", partition, service, "", account, resource] = *parts else {
@@ -30,7 +30,7 @@ impl<'a> IamArn<'a> {
         })
     }
 
-    /// Without path and session.
+    /// The ARN without its path and session name.
     pub fn canonical(&self) -> String {
         let kind = if self.is_role { "role" } else { "user" };
         format!(

@@ -2,14 +2,14 @@
 //!
 //! Source: the partition and IAM endpoint data of the AWS SDKs.
 
-/// A partition.
+/// The names and endpoints of an AWS partition.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Partition {
-    /// As in an ARN.
+    /// The name that ARNs use, such as `aws-cn`.
     pub name: &'static str,
     region_prefix: &'static str,
     pub domain: &'static str,
-    /// Where its global services are.
+    /// The region of its global services.
     pub home_region: &'static str,
     iam_host: &'static str,
 }
@@ -75,8 +75,7 @@ pub fn endpoint(service: &str, region: &str) -> Result<String, String> {
     Ok(format!("https://{service}.{region}.{domain}"))
 }
 
-/// Whether a client may name `host` as STS. Other names in these domains may be a customer's: `sts.s3-us-west-2` is a bucket. The isolated
-/// partitions do not count, because their domains mean something else outside their networks.
+/// Whether a client may name `host` as STS. Other names in these domains may belong to a customer: `sts.s3-us-west-2` is a bucket. The isolated partitions are excluded, because their domains mean something else outside their networks.
 pub fn is_sts(host: &str) -> bool {
     let labels: Vec<_> = host.splitn(3, '.').collect();
     let ["sts" | "sts-fips", region, domain] = *labels else {

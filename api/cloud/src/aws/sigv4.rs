@@ -20,7 +20,7 @@ pub use crate::compat::aws_sigv4::*;
 /// The content type of a request to a query API.
 pub const FORM: &str = "application/x-www-form-urlencoded";
 const JSON_CONTENT_TYPE: &str = "application/x-amz-json-1.1";
-/// Of a JSON response, in bytes.
+/// The size limit of a JSON API's response.
 const MAX_JSON_RESPONSE_BYTES: usize = 64 << 10;
 
 pub const RETRY: Retry = Retry {
@@ -42,25 +42,25 @@ pub fn is_transient(response: &OutboundResponse) -> bool {
         || (!response.is_success() && CODES.contains(&&*xml::error_code(response)))
 }
 
-/// Who asks which service.
+/// Signs and sends requests to one service in one region, with one access key.
 pub struct SigV4Signer<'a> {
-    /// Names the key.
+    /// The access key ID.
     pub access_key: &'a str,
-    /// The key.
+    /// The secret access key.
     pub secret_key: &'a str,
-    /// Comes with a temporary key.
+    /// The session token of a temporary key.
     pub session_token: Option<&'a str>,
-    /// Such as `us-east-1`.
+    /// The region, such as `us-east-1`.
     pub region: &'a str,
-    /// Such as `iam`.
+    /// The service, such as `iam`.
     pub service: &'a str,
 }
 
 impl SigV4Signer<'_> {
-    /// Posts `form`, signed at `now` (Unix seconds), and takes an answer of up to `most` bytes. Outages and throttling are retried.
+    /// Posts `form`, signed at `now` (Unix seconds), and reads a response of up to `max_response_bytes`. Outages and throttling are retried.
     ///
     /// # Errors
-    /// There is no answer. The text is for operators and holds no key.
+    /// No response was received. The message is for operators and contains no key.
     pub async fn post(
         &self,
         url: &str,
@@ -88,7 +88,7 @@ impl SigV4Signer<'_> {
     /// As [`SigV4Signer::post`], for the operation `target` of a JSON API, such as `TrentService.Encrypt`.
     ///
     /// # Errors
-    /// There is no response.
+    /// No response was received.
     pub async fn post_json(
         &self,
         url: &str,
@@ -113,6 +113,7 @@ impl SigV4Signer<'_> {
         let url = Url::parse(url).map_err(|error| error.to_string())?;
         let now = Timestamp::from_second(now.cast_signed()).map_err(|error| error.to_string())?;
         let time = now.strftime("%Y%m%dT%H%M%SZ").to_string();
+
         let mut headers = vec![("host", url.authority()), ("x-amz-date", &time)];
         headers.extend(
             self.session_token
@@ -120,6 +121,7 @@ impl SigV4Signer<'_> {
         );
         headers.extend(target.map(|target| ("x-amz-target", target)));
         let authorization = self.authorization(url.path(), &headers, &time, &body);
+
         let (content_type, accept) = target.map_or((FORM, "text/xml"), |_| {
             (JSON_CONTENT_TYPE, JSON_CONTENT_TYPE)
         });
@@ -135,7 +137,7 @@ impl SigV4Signer<'_> {
         request.send().await.map_err(|error| error.to_string())
     }
 
-    /// The header `Authorization` of a POST; `headers` are sorted by name.
+    /// Computes the `Authorization` header of a POST request. `headers` must be sorted by name.
     fn authorization(
         &self,
         path: &str,
@@ -148,6 +150,7 @@ impl SigV4Signer<'_> {
             let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes());
             Zeroizing::new(tag.as_ref().to_vec())
         };
+
         let signed_headers = Vec::from_iter(headers.iter().map(|(name, _)| *name)).join(";");
         let canonical_headers: String = headers
             .iter()
@@ -160,6 +163,7 @@ impl SigV4Signer<'_> {
             )
             .as_bytes(),
         );
+
         let scope = format!("{time:.8}/{}/{}/aws4_request", self.region, self.service);
         let key = Zeroizing::new(["AWS4", self.secret_key].concat().into_bytes());
         let key = scope.split('/').fold(key, mac);
@@ -167,9 +171,12 @@ impl SigV4Signer<'_> {
             key,
             &format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{canonical_request_hash}"),
         );
-        let (id, signature) = (self.access_key, hex::encode(&*signature));
+
+        let id = self.access_key;
+        let signature = hex::encode(&*signature);
         format!(
-            "AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={signed_headers}, Signature={signature}"
+            "AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={signed_headers}, \
+             Signature={signature}"
         )
     }
 }

@@ -1,11 +1,11 @@
-//! Answers of AWS's query APIs. The whole answer must be the expected document: one that only contains it is refused (CVE-2020-16250).
+//! Parses responses of AWS's query APIs. The whole response must be the expected document: one that only contains it is rejected (CVE-2020-16250).
 
 use roxmltree::{Document, Node};
 use strongroom_kit::{remote::OutboundResponse, table::is_generic_name};
 
-/// Largest answer, bytes.
+/// The size limit of a response.
 pub const MAX_RESPONSE_BYTES: usize = 64 << 10;
-/// The parser descends by recursion. A document with more tags than this must be [shallow](is_shallow).
+/// The parser is recursive, so a document with more tags than this must be [shallow](is_shallow).
 const MAX_TAGS: usize = 500;
 const MAX_DEPTH: usize = 32;
 
@@ -44,7 +44,10 @@ pub fn element<'a, 'i>(mut node: Node<'a, 'i>, path: &[&str]) -> Option<Node<'a,
         let mut matching = node
             .children()
             .filter(|child| child.tag_name().name() == *name);
-        node = matching.next().filter(|_| matching.next().is_none())?;
+        node = matching.next()?;
+        if matching.next().is_some() {
+            return None;
+        }
     }
     Some(node)
 }
@@ -67,7 +70,7 @@ pub fn error_code(response: &OutboundResponse) -> String {
         .unwrap_or_default()
 }
 
-/// Status and code of an error response. Its message is left out: that may repeat the request.
+/// The status and code of an error response. Its message is omitted, because it may quote the request.
 pub fn describe_error(response: &OutboundResponse) -> String {
     let text = format!("status {} {}", response.status, error_code(response));
     text.trim_end().to_owned()

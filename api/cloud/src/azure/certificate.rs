@@ -6,30 +6,31 @@ use aws_lc_rs::{
     rand::SystemRandom,
     signature::{RSA_PSS_SHA256, RsaKeyPair},
 };
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64_URL};
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde_json::json;
 use strongroom_kit::crypto::Sha256;
 use strongroom_kit::{Secret, cpu_pool::run_on_cpu_pool, pem, random};
 
 use super::CredentialsError::{self, Misconfigured, Unavailable};
 
-/// Seconds.
 const ASSERTION_TTL_SECS: u64 = 600;
 
-/// A JWT for the token endpoint at `url`. `bundle` is PEM with the application's certificate, before any others, and its key.
+/// Signs a JWT for the token endpoint at `url`. `bundle` is PEM with the application's certificate, before any others, and its key.
 pub(super) async fn client_assertion(
     bundle: Secret,
     client_id: &str,
     url: &str,
     now: u64,
 ) -> Result<Secret, CredentialsError> {
-    let (client_id, url) = (client_id.to_owned(), url.to_owned());
+    let client_id = client_id.to_owned();
+    let url = url.to_owned();
     let signed = run_on_cpu_pool(move || sign(bundle.reveal(), &client_id, &url, now)).await;
     signed.map_err(|error| Unavailable(error.to_string()))?
 }
 
 fn sign(bundle: &str, client_id: &str, url: &str, now: u64) -> Result<Secret, CredentialsError> {
-    let reason = "AZURE_CLIENT_CERTIFICATE_PATH must be a PEM file with a certificate and its unencrypted RSA key";
+    let reason = "AZURE_CLIENT_CERTIFICATE_PATH must be a PEM file with a certificate and its \
+        unencrypted RSA key";
     let certificate = pem::certificates(bundle)
         .ok()
         .and_then(|certificates| certificates.into_iter().next());
@@ -42,11 +43,25 @@ fn sign(bundle: &str, client_id: &str, url: &str, now: u64) -> Result<Secret, Cr
     let (certificate, key_pair) = certificate
         .zip(key_pair)
         .ok_or_else(|| Misconfigured(reason.to_owned()))?;
+
     let id = random::uuid().map_err(|error| Unavailable(error.to_string()))?;
-    let header = json!({"alg": "PS256", "typ": "JWT", "x5t#S256": BASE64_URL.encode(Sha256::digest(&certificate))});
-    let claims = json!({"aud": url, "iss": client_id, "sub": client_id, "jti": id, "iat": now, "nbf": now, "exp": now + ASSERTION_TTL_SECS});
+    let header = json!({
+        "alg": "PS256",
+        "typ": "JWT",
+        "x5t#S256": BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(&certificate)),
+    });
+    let claims = json!({
+        "aud": url,
+        "iss": client_id,
+        "sub": client_id,
+        "jti": id,
+        "iat": now,
+        "nbf": now,
+        "exp": now + ASSERTION_TTL_SECS,
+    });
+
     let signing_input = [header, claims]
-        .map(|part| BASE64_URL.encode(part.to_string()))
+        .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()))
         .join(".");
     let mut signature = vec![0; key_pair.public_modulus_len()];
     let result = key_pair.sign(
@@ -56,5 +71,9 @@ fn sign(bundle: &str, client_id: &str, url: &str, now: u64) -> Result<Secret, Cr
         &mut signature,
     );
     result.map_err(|_| Misconfigured(reason.to_owned()))?;
-    Ok(format!("{signing_input}.{}", BASE64_URL.encode(signature)).into())
+    Ok(format!(
+        "{signing_input}.{}",
+        BASE64_URL_SAFE_NO_PAD.encode(signature)
+    )
+    .into())
 }

@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //! - Only the environment of the process names files, and the endpoints that receive the machine's secrets.
-//! - A source that is configured and fails is an error: the next one would be another identity.
+//! - If a configured source fails, that is an error: the next source would be a different identity.
 //! - No error holds a secret or a token.
 
 mod certificate;
@@ -60,7 +60,7 @@ impl AzureCloud {
         resource_manager: "https://management.usgovcloudapi.net",
     };
 
-    /// By Vault's name for it, in any case. Empty means the public cloud.
+    /// Finds a cloud by Vault's name for it, ignoring case. An empty name means the public cloud.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         match name.to_ascii_lowercase().as_str() {
@@ -104,7 +104,7 @@ impl EntraClient<'_> {
 
 /// An Azure identity. Its tokens are cached for the whole process, so it can be created for each use.
 pub struct AzureCredentials {
-    /// Issues the tokens.
+    /// The endpoint that issues the tokens.
     url: String,
     client_id: String,
     source: AzureCredentialSource,
@@ -116,9 +116,9 @@ enum AzureCredentialSource {
     Certificate(String),
     /// The path of a token of another issuer. It is read for each exchange, because Kubernetes replaces it.
     FederatedToken(String),
-    /// `IDENTITY_HEADER`.
+    /// The value of `IDENTITY_HEADER`, which authenticates to `IDENTITY_ENDPOINT`.
     IdentityHeader(Secret),
-    /// IMDS knows the machine that calls it.
+    /// IMDS identifies the calling machine, so no secret is needed.
     Imds,
 }
 
@@ -135,8 +135,7 @@ impl AzureCredentials {
         })
     }
 
-    /// The first source of the machine that is configured. Nothing is called yet. As in Vault, `AZURE_AUTHORITY_HOST`, `AZURE_TENANT_ID`
-    /// and `AZURE_CLIENT_ID` take precedence over `defaults`.
+    /// Selects the machine's first configured source, without sending a request. As in Vault, `AZURE_AUTHORITY_HOST`, `AZURE_TENANT_ID` and `AZURE_CLIENT_ID` take precedence over `defaults`.
     ///
     /// # Errors
     /// That source is incomplete or not supported.
@@ -156,6 +155,7 @@ impl AzureCredentials {
             tenant_id: tenant_id.as_deref().unwrap_or(defaults.tenant_id),
             client_id: client_id.as_deref().unwrap_or(defaults.client_id),
         };
+
         let (url, source) = if let Some(secret) = variable("AZURE_CLIENT_SECRET") {
             (
                 client.token_url()?,
@@ -184,6 +184,7 @@ impl AzureCredentials {
                 AzureCredentialSource::Imds,
             )
         };
+
         Ok(Self {
             url,
             client_id: client.client_id.to_owned(),

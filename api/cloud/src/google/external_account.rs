@@ -81,6 +81,7 @@ impl ExternalAccount {
             ("subject_token", subject_token.reveal()),
             ("subject_token_type", self.subject_token_type.as_str()),
         ];
+
         let url = self.token_url.as_deref().unwrap_or(STS_URL);
         let token = access_token::fetch_with_grant("Google's STS", url, &fields, now).await?;
         match impersonation_url {

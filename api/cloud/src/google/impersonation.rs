@@ -24,7 +24,7 @@ const API_URL: &str = "https://iamcredentials.googleapis.com";
 pub struct Impersonation<'a> {
     /// Its email address or unique ID.
     pub principal: &'a str,
-    /// The Workspace user on whose behalf it acts. Empty: none.
+    /// The Workspace user on whose behalf it acts, or empty.
     pub subject: &'a str,
     /// Replaces the addresses of the IAM Credentials API and of the token endpoint. It receives a token of the other credentials.
     pub base_url: Option<&'a str>,
@@ -101,6 +101,7 @@ impl Impersonation<'_> {
             )
             .await;
         }
+
         let token_url = self
             .base_url
             .map_or_else(|| TOKEN_URL.to_owned(), |base| format!("{base}/token"));

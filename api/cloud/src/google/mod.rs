@@ -4,7 +4,7 @@
 //!
 //! Invariants
 //! - JSON that is given to [`GoogleCredentials::from_json`] never makes the server read a file or run a program.
-//! - A source that is configured and fails is an error: the next one would be another identity.
+//! - If a configured source fails, that is an error: the next source would be a different identity.
 //! - No error holds a key or a token.
 
 mod external_account;
@@ -35,7 +35,7 @@ pub use crate::{
 
 /// The scope of all Google Cloud APIs.
 pub const CLOUD_PLATFORM: &str = "https://www.googleapis.com/auth/cloud-platform";
-/// Of all of Google's APIs.
+/// The domain of all of Google's APIs.
 pub const DOMAIN: &str = "googleapis.com";
 const TOKEN_URL: &str = "https://oauth2.googleapis.com/token";
 const TOKEN_ENDPOINT_NAME: &str = "Google's token endpoint";
@@ -44,7 +44,7 @@ const METADATA_HOST: &str = "169.254.169.254";
 /// A Google identity. Its tokens are cached for the whole process, so it can be created for each use, which picks up replaced files.
 pub struct GoogleCredentials {
     source: GoogleCredentialSource,
-    /// Of everything in `source`.
+    /// A hash of everything in `source`, which identifies its tokens in the cache.
     fingerprint: String,
 }
 
@@ -56,7 +56,7 @@ enum GoogleCredentialSource {
     MetadataServer(String),
 }
 
-/// What `gcloud auth application-default login` writes.
+/// The credential file that `gcloud auth application-default login` writes.
 #[derive(Deserialize)]
 struct AuthorizedUser {
     client_id: String,
@@ -76,7 +76,7 @@ fn parse_json<T: DeserializeOwned>(json: &str, expected: &str) -> Result<T, Cred
 }
 
 impl GoogleCredentials {
-    /// From JSON that may have come through the API: a service account key, or an `authorized_user`.
+    /// Parses JSON that may have come through the API: a service account key, or an `authorized_user`.
     ///
     /// # Errors
     /// It is neither. An `external_account` is refused, because it names a local file and the server that receives it.
@@ -87,13 +87,15 @@ impl GoogleCredentials {
             GoogleCredentialSource::ExternalAccount(_)
         ) {
             return Err(Misconfigured(
-                "credentials of type external_account are accepted only from a file or the server's environment".to_owned(),
+                "credentials of type external_account are accepted only from a file or the \
+                 server's environment"
+                    .to_owned(),
             ));
         }
         Ok(credentials)
     }
 
-    /// From a credential file of the machine, which may also be an `external_account`.
+    /// Reads a credential file of the machine, which may also be an `external_account`.
     ///
     /// # Errors
     /// The file is unreadable, malformed, or of another type.
@@ -103,7 +105,7 @@ impl GoogleCredentials {
             .map_err(|error| Misconfigured(format!("{path}: {error}")))
     }
 
-    /// The first source of the machine that is configured. Nothing is called yet.
+    /// Selects the machine's first configured source, without sending a request.
     ///
     /// # Errors
     /// That source is unreadable or malformed.
@@ -118,9 +120,11 @@ impl GoogleCredentials {
             return credentials
                 .map_err(|error| Misconfigured(format!("GOOGLE_CREDENTIALS: {error}")));
         }
+
         if let Some(path) = environment("GOOGLE_APPLICATION_CREDENTIALS") {
             return Self::from_file(&path).await;
         }
+
         let gcloud_dir = environment("CLOUDSDK_CONFIG")
             .or_else(|| Some(format!("{}/.config/gcloud", environment("HOME")?)));
         if let Some(path) =
@@ -129,6 +133,7 @@ impl GoogleCredentials {
         {
             return Self::from_file(&path).await;
         }
+
         let host = environment("GCE_METADATA_HOST").unwrap_or_else(|| METADATA_HOST.to_owned());
         Ok(Self {
             fingerprint: access_token::fingerprint(&["Google metadata", &host]),
@@ -149,11 +154,14 @@ impl GoogleCredentials {
             )?),
             Some("external_account") => GoogleCredentialSource::ExternalAccount(parse_json(
                 json,
-                "a complete external_account with credential_source.file; other credential sources are not supported",
+                "a complete external_account with credential_source.file; other credential sources \
+                 are not supported",
             )?),
             Some(_) => {
                 return Err(Misconfigured(
-                    "the credential type must be service_account, authorized_user or external_account".to_owned(),
+                    "the credential type must be service_account, authorized_user or \
+                     external_account"
+                        .to_owned(),
                 ));
             }
         };
@@ -184,7 +192,7 @@ impl GoogleCredentials {
     /// As [`GoogleCredentials::access_token`], on behalf of the Workspace user `subject` unless that is empty.
     ///
     /// # Errors
-    /// Also if there is a `subject` and this is not the key of a service account.
+    /// As there, and if there is a `subject` but this is not the key of a service account.
     pub async fn delegated_token(
         &self,
         scopes: &str,

@@ -4,7 +4,7 @@ use aws_lc_rs::{
     rand::SystemRandom,
     signature::{RSA_PKCS1_SHA256, RsaKeyPair},
 };
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64_URL};
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use strongroom_kit::{Secret, cpu_pool::run_on_cpu_pool, pem};
@@ -16,7 +16,6 @@ use super::{
 };
 use crate::access_token;
 
-/// Seconds.
 const ASSERTION_TTL_SECS: u64 = 600;
 
 #[derive(Clone, Deserialize)]
@@ -50,10 +49,8 @@ impl ServiceAccount {
         now: u64,
     ) -> Result<AccessToken, CredentialsError> {
         let url = self.token_uri.as_deref().unwrap_or(TOKEN_URL);
-        let (account, claims) = (
-            self.clone(),
-            claims(&self.client_email, scopes, subject, url, now),
-        );
+        let account = self.clone();
+        let claims = claims(&self.client_email, scopes, subject, url, now);
         let assertion = run_on_cpu_pool(move || account.sign(&claims)).await;
         let assertion = assertion.map_err(|error| Unavailable(error.to_string()))??;
         exchange_assertion(url, &assertion, now).await
@@ -64,7 +61,7 @@ impl ServiceAccount {
             json!({"alg": "RS256", "typ": "JWT", "kid": self.private_key_id}),
         );
         let signing_input = [header.as_str(), claims]
-            .map(|part| BASE64_URL.encode(part))
+            .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part))
             .join(".");
         let pair = self.key_pair()?;
         let mut signature = vec![0; pair.public_modulus_len()];
@@ -77,7 +74,11 @@ impl ServiceAccount {
         result.map_err(|_| {
             Misconfigured("failed to sign with the service account's key".to_owned())
         })?;
-        Ok(format!("{signing_input}.{}", BASE64_URL.encode(signature)).into())
+        Ok(format!(
+            "{signing_input}.{}",
+            BASE64_URL_SAFE_NO_PAD.encode(signature)
+        )
+        .into())
     }
 }
 
@@ -90,9 +91,14 @@ fn to_json_without_empty_fields(mut object: Value) -> String {
 
 /// The claims with which `account` requests a token at `url`, as JSON.
 pub(super) fn claims(account: &str, scopes: &str, subject: &str, url: &str, now: u64) -> String {
-    to_json_without_empty_fields(
-        json!({"iss": account, "sub": subject, "scope": scopes, "aud": url, "iat": now, "exp": now + ASSERTION_TTL_SECS}),
-    )
+    to_json_without_empty_fields(json!({
+        "iss": account,
+        "sub": subject,
+        "scope": scopes,
+        "aud": url,
+        "iat": now,
+        "exp": now + ASSERTION_TTL_SECS,
+    }))
 }
 
 pub(super) async fn exchange_assertion(

@@ -1,7 +1,6 @@
-//! The list of drivers, and the owner of open connections.
+//! The list of drivers, and the cache that owns their open connections.
 //!
-//! A mount's databases are opened when they are needed first, on the node that leads. Each stored form of a configuration has a name of its
-//! own, so that a connection which was opened by an older one is never used.
+//! A driver is created on first use, on the leader. Each stored revision of a connection has its own ID, so a driver that was created from an older revision is never used.
 
 mod mysql;
 mod pool;
@@ -22,10 +21,10 @@ use crate::{
     server::DatabaseDriver,
 };
 
-/// Databases that are kept open, of all mounts; past that all are closed and opened again one by one.
+/// The limit of the cache, for all mounts together. When it is reached, the cache is emptied, and drivers are created again on demand.
 const MAX_CACHED_DRIVERS: usize = 4096;
 
-/// A database of this kind. Nothing is connected yet.
+/// Creates a driver of this kind, without connecting.
 pub(crate) fn new_driver(
     cx: Cx<'_>,
     kind: DatabaseKind,
@@ -41,10 +40,13 @@ pub(crate) fn new_driver(
     })
 }
 
-/// The form of the configuration that it was opened by, and the database.
-type CachedDriver = (String, Arc<dyn DatabaseDriver>);
+struct CachedDriver {
+    /// The revision ID of the connection that the driver was created from.
+    revision: String,
+    driver: Arc<dyn DatabaseDriver>,
+}
 
-/// By the mount's accessor and the database's name.
+/// Keyed by mount accessor and connection name.
 static DRIVER_CACHE: LazyLock<Mutex<HashMap<(String, String), CachedDriver>>> =
     LazyLock::new(Mutex::default);
 
@@ -56,28 +58,33 @@ fn cache_key(cx: Cx<'_>, name: &str) -> (String, String) {
     (cx.request.mount.accessor.to_owned(), name.to_owned())
 }
 
-/// The database that `connection` says how to reach.
+/// Returns the cached driver for this revision of `connection`, or creates and caches one.
 pub(crate) fn cached_driver(
     cx: Cx<'_>,
     name: &str,
     connection: &DatabaseConnection,
 ) -> Result<Arc<dyn DatabaseDriver>, Failure> {
     let key = cache_key(cx, name);
-    if let Some((revision, driver)) = lock_cache().get(&key)
-        && *revision == connection.form
+    if let Some(cached) = lock_cache().get(&key)
+        && cached.revision == connection.form
     {
-        return Ok(Arc::clone(driver));
+        return Ok(Arc::clone(&cached.driver));
     }
+
     let driver = new_driver(cx, connection.kind()?, connection)?;
     let mut cache = lock_cache();
     if cache.len() >= MAX_CACHED_DRIVERS {
         cache.clear();
     }
-    cache.insert(key, (connection.form.clone(), Arc::clone(&driver)));
+    let cached = CachedDriver {
+        revision: connection.form.clone(),
+        driver: Arc::clone(&driver),
+    };
+    cache.insert(key, cached);
     Ok(driver)
 }
 
-/// Closes what is open to a database, as soon as nothing is in flight there.
+/// Removes a driver from the cache. Its connections close once no call is in flight on them.
 pub(crate) fn evict(cx: Cx<'_>, name: &str) {
     lock_cache().remove(&cache_key(cx, name));
 }

@@ -1,6 +1,6 @@
-//! MySQL and MariaDB.
+//! The driver for MySQL and MariaDB.
 //!
-//! Each statement stands for itself there: what a failed creation has left is removed like any user.
+//! Each statement commits on its own, so whatever a failed creation leaves behind is revoked like any other user.
 
 mod accounts;
 mod connector;
@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use mysql_async::{Conn, Error, Row, prelude::Queryable as _};
 use strongroom_kit::{Failure, Secret};
 
-use self::connector::{MySqlConnector, error_code, error_message};
+use self::connector::{InvalidSettings, MySqlConnector, error_code, error_message};
 use super::pool::{ConnectionPoolLimits, DatabasePool, PooledConnection};
 use crate::{
     records::connection::DatabaseConnection,
@@ -28,10 +28,10 @@ const DROP_USER_SQL: &str = "DROP USER '{{name}}'@'{{host}}'";
 const DROP_USER_IF_EXISTS_SQL: &str = "DROP USER IF EXISTS '{{name}}'@'{{host}}'";
 /// What `DROP USER` returns for an account that does not exist.
 const ER_CANNOT_USER: u16 = 1396;
-/// Too many connections, shutting down, read only for now.
+/// Too many connections, shutting down, or temporarily read-only.
 const TRANSIENT_ERROR_CODES: [u16; 4] = [1040, 1053, 1203, 1290];
 
-/// A database.
+/// Manages the users of one MySQL or MariaDB server.
 pub(crate) struct MySqlDriver {
     connector: MySqlConnector,
     pool: Arc<DatabasePool<Conn>>,
@@ -52,9 +52,9 @@ impl MySqlDriver {
         loop {
             let mut pooled = self
                 .pool
-                .acquire(|_| true, self.connector.connect(false))
+                .acquire(|_| true, self.connector.connect(InvalidSettings::Skip))
                 .await?;
-            // The driver does not notice by itself that the other side has closed it.
+            // `mysql_async` does not notice that the server has closed an idle connection.
             if pooled.is_new() || pooled.conn.ping().await.is_ok() {
                 return Ok(pooled);
             }
@@ -99,7 +99,7 @@ impl MySqlDriver {
         none_if_rejected(self.query_column(query, name).await)
     }
 
-    /// Drops every account of a user, and fails if it cannot tell that none is left.
+    /// Drops every account of a user. Fails if it cannot establish that none is left.
     async fn drop_accounts(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure> {
         let name = revocation.name;
         if let Some(hosts) = self.account_hosts(name).await? {
@@ -112,9 +112,12 @@ impl MySqlDriver {
             }
             return Ok(());
         }
+
+        // The accounts cannot be listed, so try the hosts of the creation statements, and `%`.
         let mut hosts = accounts::account_hosts(revocation.creation_statements);
         hosts.insert("%".to_owned());
-        let (mut pooled, mut is_dropped) = (self.acquire().await?, false);
+        let mut pooled = self.acquire().await?;
+        let mut is_dropped = false;
         for host in &hosts {
             let statement = fill_placeholders(
                 DROP_USER_SQL,
@@ -128,15 +131,17 @@ impl MySqlDriver {
             }
         }
         self.pool.release(pooled);
+
         if !is_dropped {
             return Err(rejected(
-                "the user's host is unknown: set the role's revocation_statements, or grant SELECT on mysql.user to the connection's user",
+                "the user's host is unknown: set the role's revocation_statements, or grant SELECT \
+                 on mysql.user to the connection's user",
             ));
         }
         Ok(())
     }
 
-    /// Ends the connections of a user that is gone: they would go on. Needs a right that not everybody has who may remove users.
+    /// Kills the sessions of a dropped user, which would otherwise stay open. Needs a privilege that the right to drop users does not imply.
     async fn kill_sessions(&self, name: &str) -> Result<(), Failure> {
         let query = "SELECT ID FROM information_schema.PROCESSLIST WHERE USER = '{{name}}'";
         let ids = self.query_column(query, name).await?;
@@ -150,7 +155,7 @@ impl MySqlDriver {
 }
 
 fn to_failure(error: &Error) -> Failure {
-    let is_refused = matches!(error, Error::Server(server_error) if !TRANSIENT_ERROR_CODES.contains(&server_error.code));
+    let is_refused = error_code(error).is_some_and(|code| !TRANSIENT_ERROR_CODES.contains(&code));
     if is_refused {
         rejected(error_message(error))
     } else {
@@ -158,7 +163,7 @@ fn to_failure(error: &Error) -> Failure {
     }
 }
 
-/// A block with statements of its own.
+/// No text is treated as one block: MySQL statements are always split at semicolons.
 fn is_single_statement(_: &str) -> bool {
     false
 }
@@ -172,7 +177,7 @@ impl DatabaseDriver for MySqlDriver {
     }
 
     async fn verify_connection(&self) -> Result<(), Failure> {
-        let conn = self.connector.connect(true).await?;
+        let conn = self.connector.connect(InvalidSettings::Reject).await?;
         conn.disconnect().await.map_err(|error| to_failure(&error))
     }
 
@@ -198,6 +203,7 @@ impl DatabaseDriver for MySqlDriver {
             ("expiration", user.expiration),
             ("password", user.password.reveal()),
         ];
+
         let mut pooled = self.acquire().await.map_err(CreateUserError::not_started)?;
         let mut may_have_created = false;
         for statement in split_statements(statements, is_single_statement) {
@@ -248,7 +254,7 @@ impl DatabaseDriver for MySqlDriver {
         result.map_err(|error| redact_password(error, password))
     }
 
-    /// Users do not end by themselves there, but by what the operator says.
+    /// MySQL accounts do not expire, so this runs only the role's own statements.
     async fn set_expiration(
         &self,
         statements: &[String],
@@ -268,22 +274,21 @@ impl DatabaseDriver for MySqlDriver {
     }
 
     async fn revoke_user(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure> {
-        let (name, statements) = (
-            revocation.name,
-            split_statements(revocation.statements, is_single_statement),
-        );
+        let name = revocation.name;
+        let statements = split_statements(revocation.statements, is_single_statement);
         let values = [("name", name), ("username", name)];
         if statements.is_empty() {
             self.drop_accounts(revocation).await?;
         } else {
             match self.execute(&statements, &values).await {
-                // They are for a user that is there; this one may never have been.
+                // The statements assume that the user exists, but it may never have been created.
                 Err(Failure::Refused(_)) if self.user_exists(name).await == Ok(Some(false)) => {}
                 result => result?,
             }
         }
+
         match self.kill_sessions(name).await {
-            // It may not know who is logged in.
+            // The connection's user may lack the privilege to list sessions.
             Ok(()) | Err(Failure::Refused(_)) => Ok(()),
             Err(error) => Err(error),
         }

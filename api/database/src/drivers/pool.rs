@@ -13,21 +13,21 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::records::connection::DatabaseConnection;
 
-/// For so long a connection that nobody uses stays open.
+/// How long an unused connection stays open.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// Connections at a time if nobody says otherwise: Vault's number.
+/// The default of `max_open_connections`, as in Vault.
 const DEFAULT_MAX_OPEN: usize = 4;
-/// Whatever anybody says.
+/// The upper limit of `max_open_connections`.
 const MAX_OPEN_LIMIT: usize = 256;
 
-/// Vault's settings.
+/// The limits of a pool, from Vault's connection settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionPoolLimits {
-    /// Connections at a time.
+    /// The maximum number of open connections.
     pub(crate) max_open: usize,
-    /// Of these, such that stay open though nobody uses them.
+    /// How many of them may stay open while unused.
     pub(crate) max_idle: usize,
-    /// After that a connection is not used again.
+    /// A connection that is older than this is not reused.
     pub(crate) max_lifetime: Option<Duration>,
 }
 
@@ -35,7 +35,7 @@ impl ConnectionPoolLimits {
     pub(crate) fn from_connection(connection: &DatabaseConnection) -> Self {
         let open = match connection.max_open_connections {
             None | Some(0) => DEFAULT_MAX_OPEN,
-            // Vault's word for any number; here there is always one.
+            // A negative value means unlimited in Vault. Here the upper limit still applies.
             Some(open) => usize::try_from(open)
                 .unwrap_or(MAX_OPEN_LIMIT)
                 .min(MAX_OPEN_LIMIT),
@@ -54,37 +54,37 @@ impl ConnectionPoolLimits {
     }
 }
 
-/// See the module's description.
-pub(crate) struct DatabasePool<L> {
+/// A bounded pool of connections of type `C`.
+pub(crate) struct DatabasePool<C> {
     limits: ConnectionPoolLimits,
     permits: Arc<Semaphore>,
-    idle: Mutex<Vec<IdleConnection<L>>>,
-    /// Somebody closes what nobody uses.
+    idle: Mutex<Vec<IdleConnection<C>>>,
+    /// Whether the task that closes idle connections is running.
     is_reaper_running: AtomicBool,
 }
 
-struct IdleConnection<L> {
-    conn: L,
+struct IdleConnection<C> {
+    conn: C,
     opened_at: Instant,
     last_used_at: Instant,
 }
 
-/// A connection that somebody uses. It is closed unless it is given back.
-pub(crate) struct PooledConnection<L> {
-    pub(crate) conn: L,
+/// A connection that is in use. Dropping it closes it; [`DatabasePool::release`] keeps it for reuse.
+pub(crate) struct PooledConnection<C> {
+    pub(crate) conn: C,
     opened_at: Instant,
     is_new: bool,
     _permit: OwnedSemaphorePermit,
 }
 
-impl<L> PooledConnection<L> {
+impl<C> PooledConnection<C> {
     /// Whether it has just been opened.
     pub(crate) fn is_new(&self) -> bool {
         self.is_new
     }
 }
 
-impl<L: Send + 'static> DatabasePool<L> {
+impl<C: Send + 'static> DatabasePool<C> {
     pub(crate) fn new(limits: ConnectionPoolLimits) -> Arc<Self> {
         Arc::new(Self {
             permits: Arc::new(Semaphore::new(limits.max_open.max(1))),
@@ -94,18 +94,19 @@ impl<L: Send + 'static> DatabasePool<L> {
         })
     }
 
-    fn idle(&self) -> std::sync::MutexGuard<'_, Vec<IdleConnection<L>>> {
+    fn idle(&self) -> std::sync::MutexGuard<'_, Vec<IdleConnection<C>>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One that is open, if `is_good`, or a new one; waits while all are in use.
+    /// Returns an idle connection that passes `is_usable`, or else opens one with `connect`. Waits while all connections are in use.
     pub(crate) async fn acquire(
         &self,
-        is_usable: impl Fn(&L) -> bool,
-        connect: impl Future<Output = Result<L, Failure>>,
-    ) -> Result<PooledConnection<L>, Failure> {
+        is_usable: impl Fn(&C) -> bool,
+        connect: impl Future<Output = Result<C, Failure>>,
+    ) -> Result<PooledConnection<C>, Failure> {
         let permit = Arc::clone(&self.permits).acquire_owned().await;
         let permit = permit.map_err(|_| Failure::Away("the connection was closed".to_owned()))?;
+
         loop {
             let Some(idle) = self.idle().pop() else {
                 break;
@@ -119,6 +120,7 @@ impl<L: Send + 'static> DatabasePool<L> {
                 });
             }
         }
+
         Ok(PooledConnection {
             conn: connect.await?,
             opened_at: Instant::now(),
@@ -133,7 +135,7 @@ impl<L: Send + 'static> DatabasePool<L> {
     }
 
     /// Keeps a connection on which nothing is in flight, for reuse.
-    pub(crate) fn release(self: &Arc<Self>, pooled: PooledConnection<L>) {
+    pub(crate) fn release(self: &Arc<Self>, pooled: PooledConnection<C>) {
         if self.exceeds_lifetime(pooled.opened_at) {
             return;
         }
@@ -152,7 +154,7 @@ impl<L: Send + 'static> DatabasePool<L> {
     }
 }
 
-async fn reap_idle_connections<L: Send + 'static>(pool: Weak<DatabasePool<L>>) {
+async fn reap_idle_connections<C: Send + 'static>(pool: Weak<DatabasePool<C>>) {
     loop {
         tokio::time::sleep(IDLE_TIMEOUT).await;
         let Some(pool) = pool.upgrade() else {

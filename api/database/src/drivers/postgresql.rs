@@ -1,4 +1,4 @@
-//! PostgreSQL.
+//! The driver for PostgreSQL.
 
 mod client;
 mod connector;
@@ -24,22 +24,21 @@ use crate::{
         redact_password,
     },
     statements::{
-        PlaceholderValues, SqlDialect, fill_placeholders, quote_identifier as quoted,
-        split_statements,
+        PlaceholderValues, SqlDialect, fill_placeholders, quote_identifier, split_statements,
     },
 };
 
 const SET_PASSWORD_SQL: &str = r#"ALTER ROLE "{{username}}" WITH PASSWORD '{{password}}'"#;
 const SET_EXPIRATION_SQL: &str = r#"ALTER ROLE "{{name}}" VALID UNTIL '{{expiration}}'"#;
 
-/// A database.
+/// Manages the users of one PostgreSQL database.
 pub(crate) struct PostgresqlDriver {
     connector: PostgresqlConnector,
     pool: Arc<DatabasePool<Client>>,
     hashes_passwords: bool,
 }
 
-/// A username as an SQL value. The cast truncates it to the server's longest identifier, as `CREATE ROLE` has.
+/// A username as an SQL value. The cast truncates it to the server's longest identifier, as `CREATE ROLE` does.
 fn name_literal(name: &str) -> String {
     format!("{}::name", escape_literal(name))
 }
@@ -72,7 +71,7 @@ impl PostgresqlDriver {
             .await
     }
 
-    /// Carries out all of them or none.
+    /// Executes all of the statements, or none.
     async fn execute_in_transaction(
         &self,
         statements: &[String],
@@ -105,23 +104,27 @@ impl PostgresqlDriver {
         Ok(!rows.is_empty())
     }
 
-    /// Removes a user that may do something in the schemas of this database, and cuts off who is logged in as it.
+    /// The default revocation: terminates a user's sessions, revokes its privileges in this database, and drops it.
     async fn revoke_and_drop_role(&self, name: &str) -> Result<(), Failure> {
         let pooled = self.acquire().await?;
-        let role = quoted(name, '"');
-        // Whatever comes after it may fail because the user owns something: at least nobody uses it any more.
+        let role = quote_identifier(name, '"');
+
+        // The later steps can fail if the user owns objects. It must not be able to log in even then.
         let disable_login = format!("ALTER ROLE {role} NOLOGIN");
         pooled
             .conn
             .batch_execute(&disable_login)
             .await
             .map_err(to_failure)?;
-        // Needs a right that not everybody has who may remove users.
+
+        // Best effort: this needs a privilege that the right to drop users does not imply.
         let name = name_literal(name);
         let terminate_sessions = format!(
-            "SELECT pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity WHERE usename = {name}"
+            "SELECT pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity \
+             WHERE usename = {name}"
         );
         let _ = pooled.conn.batch_execute(&terminate_sessions).await;
+
         let schemas_query = format!(
             "SELECT DISTINCT table_schema::text FROM information_schema.role_column_grants WHERE grantee = {name}
             UNION SELECT n.nspname::text FROM pg_catalog.pg_namespace n, aclexplode(n.nspacl) a, pg_catalog.pg_roles r
@@ -132,7 +135,7 @@ impl PostgresqlDriver {
             .await
             .map_err(to_failure)?
         {
-            let schema = quoted(&schema, '"');
+            let schema = quote_identifier(&schema, '"');
             for objects in [
                 "ALL TABLES IN SCHEMA",
                 "ALL SEQUENCES IN SCHEMA",
@@ -140,16 +143,18 @@ impl PostgresqlDriver {
                 "SCHEMA",
             ] {
                 let revoke = format!("REVOKE ALL PRIVILEGES ON {objects} {schema} FROM {role}");
-                // A schema that is gone, or somebody else's: what matters is whether the user can be dropped.
+                // The schema may be gone or have another owner. Only the final `DROP ROLE` has to succeed.
                 let _ = pooled.conn.batch_execute(&revoke).await;
             }
         }
+
         let databases = query_column(&pooled.conn, "SELECT current_database()").await;
         for database in databases.map_err(to_failure)? {
-            let database = quoted(&database, '"');
+            let database = quote_identifier(&database, '"');
             let revoke = format!("REVOKE ALL PRIVILEGES ON DATABASE {database} FROM {role}");
             let _ = pooled.conn.batch_execute(&revoke).await;
         }
+
         let drop = format!("DROP ROLE IF EXISTS {role}");
         pooled.conn.batch_execute(&drop).await.map_err(to_failure)?;
         self.pool.release(pooled);
@@ -157,7 +162,7 @@ impl PostgresqlDriver {
     }
 }
 
-/// Whether a text is one statement, whatever semicolons are in it: a block of PL/pgSQL.
+/// Whether `text` is a PL/pgSQL block, which is one statement despite its semicolons.
 fn is_single_statement(text: &str) -> bool {
     let words = text.split(|character: char| !(character.is_alphanumeric() || character == '_'));
     text.contains("$$") || words.into_iter().any(|word| word == "END")
@@ -250,10 +255,8 @@ impl DatabaseDriver for PostgresqlDriver {
     }
 
     async fn revoke_user(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure> {
-        let (name, statements) = (
-            revocation.name,
-            split_statements(revocation.statements, is_single_statement),
-        );
+        let name = revocation.name;
+        let statements = split_statements(revocation.statements, is_single_statement);
         if statements.is_empty() {
             return match self.has_role(name).await? {
                 true => self.revoke_and_drop_role(name).await,
@@ -264,7 +267,7 @@ impl DatabaseDriver for PostgresqlDriver {
             .execute_in_transaction(&statements, &[("name", name), ("username", name)])
             .await;
         match result {
-            // They are for a user that is there; this one may never have been.
+            // The statements assume that the user exists, but it may never have been created.
             Err(Failure::Refused(_)) if !self.has_role(name).await? => Ok(()),
             result => result,
         }
@@ -272,7 +275,7 @@ impl DatabaseDriver for PostgresqlDriver {
 }
 
 impl PostgresqlDriver {
-    /// The password as the database gets it.
+    /// The password in the form that is sent to the database: a SCRAM hash, or the password itself.
     async fn encode_password(&self, password: &Secret) -> Result<Secret, Failure> {
         let password = password.clone();
         if self.hashes_passwords {

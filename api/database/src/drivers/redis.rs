@@ -1,6 +1,6 @@
-//! Redis, and Valkey: users are lines of its access control list, made by rules such as `["~app:*", "+@read"]`.
+//! The driver for Redis and Valkey. A user is an entry in the server's ACL, defined by rules such as `["~app:*", "+@read"]`.
 //!
-//! What is asked is a list of texts, and what is answered only told apart by its type; that is all of the protocol that is needed here.
+//! Only a small part of the protocol is needed: a command is an array of strings, and of a reply only the type matters.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,9 +30,9 @@ use crate::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Rules of users if the role has none: Vault's.
+/// The ACL rules for a role that has none, as in Vault.
 const DEFAULT_ACL_RULES: &str = r#"["~*", "+@read"]"#;
-/// Longest answer that is read, bytes.
+/// The size limit of a reply.
 const MAX_REPLY_BYTES: u64 = 1 << 20;
 
 trait RedisStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -48,13 +48,13 @@ enum RedisReplyKind {
     Other,
 }
 
-/// A server.
+/// Manages the users of one Redis or Valkey server.
 pub(crate) struct RedisDriver {
     host: String,
     port: u16,
     tls: Option<TlsConnector>,
     username: String,
-    /// Those that it may have.
+    /// The candidate passwords, in the order in which they are tried.
     passwords: Vec<Secret>,
     pool: Arc<DatabasePool<RedisConnection>>,
 }
@@ -74,6 +74,7 @@ impl RedisDriver {
         } else {
             None
         };
+
         Ok(Self {
             host: text(&connection.host).ok_or_else(|| missing("host"))?,
             port: connection
@@ -91,7 +92,7 @@ impl RedisDriver {
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.log_in()).await;
         let connected = connected.map_err(|_| unavailable("the connection to Redis timed out"))?;
         connected.map_err(|error| {
-            // Whatever is asked, it is not heard.
+            // A rejected login makes the server unavailable: the command itself was never sent.
             if let Failure::Refused(reason) = error {
                 Failure::Away(reason)
             } else {
@@ -128,7 +129,7 @@ impl RedisDriver {
             self.pool.acquire(|_| true, self.connect()).await?;
         let mut reply = send_command(&mut pooled.conn, arguments).await;
         if matches!(reply, Err(Failure::Away(_))) && !pooled.is_new() {
-            // The other side has closed it since it was used last. All that is asked here may be asked twice.
+            // The server has closed the idle connection. Every command here is safe to repeat.
             pooled.conn = self.connect().await?;
             reply = send_command(&mut pooled.conn, arguments).await;
         }
@@ -139,7 +140,7 @@ impl RedisDriver {
     }
 }
 
-/// One question and its answer.
+/// Sends a command, reads the whole reply, and returns its type.
 async fn send_command(
     conn: &mut RedisConnection,
     arguments: &[&str],
@@ -154,8 +155,10 @@ async fn send_command(
         .await
         .map_err(unavailable)?;
     conn.flush().await.map_err(unavailable)?;
+
     let mut input = (&mut *conn).take(MAX_REPLY_BYTES);
-    let (mut reply, mut values_left) = (None, 1_u64);
+    let mut reply = None;
+    let mut values_left = 1_u64;
     while values_left > 0 {
         let mut line = String::new();
         input.read_line(&mut line).await.map_err(unavailable)?;
@@ -164,6 +167,7 @@ async fn send_command(
                 "the connection was closed, or the reply is too long",
             ));
         };
+
         let malformed = || unavailable("the reply is not in the Redis protocol");
         let length = |text: &str| text.parse::<u32>().map(u64::from).map_err(|_| malformed());
         let kind = match line.split_at_checked(1) {
@@ -191,7 +195,7 @@ async fn send_command(
     Ok(reply.unwrap_or(RedisReplyKind::Other))
 }
 
-/// The rules of a role.
+/// Parses a role's ACL rules from its creation statements.
 fn parse_acl_rules(statements: &[String]) -> Result<Vec<String>, Failure> {
     let mut texts = statements.iter().map(|text| text.trim());
     let text = texts
@@ -236,7 +240,7 @@ impl DatabaseDriver for RedisDriver {
         name: &str,
         password: &Secret,
     ) -> Result<(), Failure> {
-        // It would make one that is not there.
+        // `ACL SETUSER` would create a user that does not exist.
         let is_missing = match self.user_exists(name).await? {
             Some(exists) => !exists,
             None => {
@@ -252,13 +256,13 @@ impl DatabaseDriver for RedisDriver {
         self.execute(&arguments).await.map(drop)
     }
 
-    /// Users do not end by themselves there.
+    /// Redis users do not expire.
     async fn set_expiration(&self, _: &[String], _: &str, _: &str) -> Result<(), Failure> {
         Ok(())
     }
 
     async fn revoke_user(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure> {
-        // It cuts off who is logged in, and counts how many there were: none is as good.
+        // This also closes the user's connections. It returns the number of deleted users, and 0 is a success too.
         self.execute(&["ACL", "DELUSER", revocation.name])
             .await
             .map(drop)

@@ -23,7 +23,7 @@ impl<'p> PemSetting<'p> {
         Some(Self { setting, text })
     }
 
-    /// An empty file is an error later: it must not stand for the system's CAs.
+    /// Unlike an empty field, an empty file fails when it is parsed: it must not select the system's CAs.
     pub(super) fn from_file(setting: &'static str, text: &'p str) -> Self {
         Self { setting, text }
     }

@@ -9,7 +9,7 @@ use strongroom_kit::{
 
 use super::kind::DatabaseKind;
 
-/// What user names can be made of.
+/// The fields that a username template can use.
 pub(crate) const USERNAME_TEMPLATE_FIELDS: [&str; 2] = ["DisplayName", "RoleName"];
 
 /// Configuration of a database connection.
@@ -85,10 +85,10 @@ pub(crate) struct DatabaseConnection {
     #[serde(default, skip_serializing_if = "StringMap::is_empty")]
     #[schemars(skip)]
     pub(crate) spellings: StringMap,
-    /// Names what is stored here: another one for each change.
+    /// The revision ID of this record: a random UUID that [`Self::bump_revision`] replaces on every change. It shows that a cached driver is stale, or that the record was rewritten during a root password rotation. `form` is its stored name.
     #[schemars(skip)]
     pub(crate) form: String,
-    /// A new password that is on its way there.
+    /// The new password of an unfinished root password rotation. The database may have this one or `password`.
     #[schemars(skip)]
     pub(crate) next_password: Option<Secret>,
 }
@@ -108,7 +108,7 @@ impl DatabaseConnection {
         })
     }
 
-    /// Whether users of this role may be made.
+    /// Whether `allowed_roles` includes this role or static role.
     pub(crate) fn allows_role(&self, role: &str) -> bool {
         glob::any_matches(&self.allowed_roles, role)
     }
@@ -122,7 +122,7 @@ impl DatabaseConnection {
         UsernameTemplate::parse(text, &USERNAME_TEMPLATE_FIELDS)
     }
 
-    /// Passwords that it may have there: the one that was set last first.
+    /// The passwords that the database may have, newest first.
     pub(crate) fn candidate_passwords(&self) -> Vec<Secret> {
         let slots = [&self.next_password, &self.password];
         let candidates: Vec<_> = slots.into_iter().flatten().cloned().collect();

@@ -5,13 +5,13 @@
 pub(crate) enum DatabaseKind {
     Postgresql,
     MySql,
-    /// One whose users have names of 16 characters at most.
+    /// MySQL with usernames of at most 16 characters.
     LegacyMySql,
     Redis,
 }
 
 impl DatabaseKind {
-    /// By Vault's names.
+    /// Each kind by Vault's plugin names for it.
     pub(crate) const BY_PLUGIN_NAME: [(&'static str, Self); 7] = [
         ("mysql-aurora-database-plugin", Self::LegacyMySql),
         ("mysql-database-plugin", Self::MySql),
@@ -29,12 +29,12 @@ impl DatabaseKind {
             .map(|(_, kind)| *kind)
     }
 
-    /// Whether users can be made without a word of the role.
+    /// Whether a role may omit `creation_statements`.
     pub(crate) fn has_default_creation_statements(self) -> bool {
         self == Self::Redis
     }
 
-    /// What users are called if nobody says otherwise.
+    /// The template for a connection without `username_template`.
     pub(crate) fn default_username_template(self) -> &'static str {
         match self {
             Self::Postgresql => {

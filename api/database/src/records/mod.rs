@@ -1,4 +1,4 @@
-//! What the engine stores.
+//! The records that the engine stores.
 
 pub(crate) mod connection;
 pub(crate) mod kind;

@@ -31,7 +31,7 @@ pub(crate) struct StaticRole {
     pub(crate) credential_type: String,
     /// Options for generated credentials. Its `password_policy` overrides that of the connection.
     pub(crate) credential_config: StringMap,
-    /// When it was changed last, and what to.
+    /// The current password and the state of its rotation.
     #[schemars(skip)]
     pub(crate) account: StaticAccountState,
 }
@@ -40,10 +40,11 @@ pub(crate) struct StaticRole {
 #[serde(default)]
 pub(crate) struct StaticAccountState {
     pub(crate) password: Secret,
+    /// The time of the last rotation, in milliseconds since the Unix epoch.
     pub(crate) changed_ms: u64,
-    /// On its way to the database.
+    /// The new password of an unfinished rotation, which the database may have already.
     pub(crate) next: Option<Secret>,
-    /// When it is to be changed again.
+    /// When the next rotation or retry is due, in seconds since the Unix epoch.
     pub(crate) due: u64,
 }
 

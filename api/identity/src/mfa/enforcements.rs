@@ -1,4 +1,4 @@
-//! Which logins need a second factor.
+//! Login enforcements, which select the logins that require MFA.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ const AUTH_METHOD_TYPES: [&str; 11] = [
     "userpass",
 ];
 
-/// An enforcement. By its name.
+/// A login enforcement, stored under its name.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct LoginEnforcementRecord {
     pub(super) id: String,
@@ -47,7 +47,7 @@ impl StoredRecord for LoginEnforcementRecord {
 }
 
 impl LoginEnforcementRecord {
-    /// Whether a login of `who` through this mount needs it.
+    /// Whether the enforcement applies to a login of `identity` through this mount.
     pub(crate) fn applies_to(
         &self,
         identity: &ResolvedIdentity,
@@ -63,7 +63,7 @@ impl LoginEnforcementRecord {
     }
 }
 
-/// All there are, by name.
+/// Loads all enforcements, with their names.
 pub(crate) async fn load_enforcements(
     store: &Transaction<'_>,
 ) -> Result<Vec<(String, LoginEnforcementRecord)>, Failure> {
@@ -75,7 +75,7 @@ pub(crate) async fn load_enforcements(
     Ok(enforcements)
 }
 
-/// Id of an enforcement that needs a method.
+/// The ID of an enforcement that uses the MFA method, if there is one.
 pub(crate) async fn find_enforcement_using(
     store: &Transaction<'_>,
     method_id: &str,
@@ -130,7 +130,6 @@ fn to_response(
     }
 }
 
-/// Shows one.
 pub(crate) async fn read_enforcement(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
@@ -139,7 +138,6 @@ pub(crate) async fn read_enforcement(
     Ok(Data(to_response(cx, &name, enforcement)))
 }
 
-/// Lists.
 pub(crate) async fn list_enforcements(
     cx: Cx<'_>,
     (): (),
@@ -173,7 +171,7 @@ pub(crate) struct WriteLoginEnforcementRequest {
     identity_entity_ids: Option<Vec<String>>,
 }
 
-/// Makes or changes one.
+/// Creates or updates an enforcement.
 pub(crate) async fn write_enforcement(
     cx: Cx<'_>,
     params: WriteLoginEnforcementRequest,
@@ -200,7 +198,7 @@ pub(crate) async fn write_enforcement(
     store.put(&params.name, &new)
 }
 
-/// What does not exist would never be enforced.
+/// Rejects references to methods and targets that do not exist, because they would never be enforced.
 async fn validate_enforcement(
     cx: Cx<'_>,
     enforcement: &LoginEnforcementRecord,
@@ -214,6 +212,7 @@ async fn validate_enforcement(
             return invalid("one of the provided method ids doesn't exist");
         }
     }
+
     let selectors = [
         &enforcement.auth_method_accessors,
         &enforcement.auth_method_types,
@@ -222,9 +221,11 @@ async fn validate_enforcement(
     ];
     if selectors.iter().all(|list| list.is_empty()) {
         return invalid(
-            "an enforcement needs auth_method_accessors, auth_method_types, identity_group_ids or identity_entity_ids",
+            "an enforcement needs auth_method_accessors, auth_method_types, identity_group_ids or \
+             identity_entity_ids",
         );
     }
+
     let mounts = cx.request.mounts;
     let is_auth_mount = |accessor: &String| {
         let mount = mounts.by_accessor(accessor);
@@ -240,6 +241,7 @@ async fn validate_enforcement(
     {
         return invalid("one of the auth method types provided is invalid");
     }
+
     for id in &enforcement.identity_group_ids {
         if !is_generic_name(id) || find_by_id::<Group>(cx.store, id).await?.is_none() {
             return invalid("one of the provided group ids doesn't exist");
@@ -253,7 +255,6 @@ async fn validate_enforcement(
     Ok(())
 }
 
-/// Removes one.
 pub(crate) async fn delete_enforcement(
     cx: Cx<'_>,
     NamePath { name }: NamePath,

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     import::check_id,
-    totp::{self as codes, TotpAlgorithm, TotpParameters},
+    totp::{self, TotpAlgorithm, TotpParameters},
 };
 
 /// How TOTP codes are computed.
@@ -16,21 +16,23 @@ use crate::{
 pub struct TotpSettings {
     /// `SHA1`, `SHA256` or `SHA512`.
     pub algorithm: &'static str,
-    /// 6 or 8.
+    /// The number of digits in a code: 6 or 8.
     pub digits: u32,
-    /// Seconds.
+    /// The time step, in seconds.
     pub period: u64,
-    /// 0 or 1.
+    /// The number of time steps before and after the current one that are also accepted: 0 or 1.
     pub skew: u64,
 }
 
 impl TotpSettings {
     fn to_parameters(self) -> Result<TotpParameters, Failure> {
         let is_valid = matches!(self.digits, 6 | 8) && self.period > 0 && self.skew <= 1;
-        let algorithm = TotpAlgorithm::from_name(self.algorithm).filter(|_| is_valid);
+        let algorithm = match TotpAlgorithm::from_name(self.algorithm) {
+            Some(algorithm) if is_valid => algorithm,
+            Some(_) | None => return Err(Failure::bad_request("its TOTP settings are not valid")),
+        };
         Ok(TotpParameters {
-            algorithm: algorithm
-                .ok_or_else(|| Failure::bad_request("its TOTP settings are not valid"))?,
+            algorithm,
             digits: self.digits,
             period: self.period,
             skew: self.skew,
@@ -47,13 +49,13 @@ pub struct TotpMethod {
     pub name: String,
     /// Shown in authenticator apps.
     pub issuer: String,
-    /// Those of new enrollments.
+    /// The settings for new enrollments.
     pub settings: TotpSettings,
-    /// Bytes of new secrets, up to 1024.
+    /// The size of new secrets in bytes, up to 1024.
     pub key_size: i64,
-    /// Pixels of a side of the QR code, up to 2048.
+    /// The width and height of the QR code in pixels, up to 2048.
     pub qr_size: i64,
-    /// Invalid codes after which an entity is locked out.
+    /// The number of invalid codes after which an entity is locked out.
     pub max_validation_attempts: u32,
 }
 
@@ -82,7 +84,7 @@ pub fn totp_secret(
 ) -> Result<(), Failure> {
     check_id(method_id)?;
     check_id(entity_id)?;
-    if codes::decode(key.reveal()).is_none() {
+    if totp::decode(key.reveal()).is_none() {
         return Err(Failure::bad_request("the TOTP secret is not in base32"));
     }
     let parameters = Some(settings.to_parameters()?);

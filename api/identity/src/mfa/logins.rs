@@ -1,4 +1,4 @@
-//! What a login asks: does it need a second factor, is it right; and logins that wait for one.
+//! MFA during a login: finds the methods that it requires, validates passcodes, and stores logins that await MFA.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,9 @@ use super::{
     enforcements::LoginEnforcementRecord,
     records::{MfaMethodRecord, MfaSecretRecord, MfaUsageRecord, secret_record_name},
 };
-use crate::{ResolvedIdentity, totp as codes};
+use crate::{ResolvedIdentity, totp};
 
-/// A method that would do, as clients are told.
+/// An MFA method that satisfies an enforcement, in the form that clients receive.
 #[derive(Clone, Debug, Serialize)]
 pub struct MfaConstraint {
     r#type: &'static str,
@@ -24,16 +24,16 @@ pub struct MfaConstraint {
     method: MfaMethodRecord,
 }
 
-/// One of them has to say yes.
+/// The MFA methods of one enforcement. Any one of them satisfies it.
 #[derive(Clone, Debug, Serialize)]
 pub struct MfaConstraintAny {
     any: Vec<MfaConstraint>,
 }
 
-/// By the enforcement's name: each has to be satisfied. Empty: the login needs nothing more.
+/// The enforcements that a login must all satisfy, by name. Empty if the login requires no MFA.
 pub type MfaConstraints = BTreeMap<String, MfaConstraintAny>;
 
-/// What a login of `who` needs, through the auth method with this accessor and of this type.
+/// Finds the MFA that a login of `identity` requires, through the auth method with this accessor and type.
 pub async fn required_mfa(
     store: &Transaction<'_>,
     identity: &ResolvedIdentity,
@@ -42,13 +42,14 @@ pub async fn required_mfa(
 ) -> Result<MfaConstraints, Failure> {
     let mut constraints = MfaConstraints::new();
     for name in store.names::<LoginEnforcementRecord>("").await? {
-        // It stays parsed: it may name thousands of entities.
+        // Use the cached, parsed record: an enforcement may name thousands of entities.
         let stored = store.get_cached::<LoginEnforcementRecord>(&name).await?;
         let Some(enforcement) =
             stored.filter(|candidate| candidate.applies_to(identity, accessor, auth_type))
         else {
             continue;
         };
+
         let mut any = Vec::new();
         for id in &enforcement.mfa_method_ids {
             let method = store.get::<MfaMethodRecord>(id).await?;
@@ -60,25 +61,25 @@ pub async fn required_mfa(
                 method,
             }));
         }
-        // Without a method that there is it cannot be satisfied.
+        // If none of its methods exists, the enforcement still applies and cannot be satisfied.
         constraints.insert(name, MfaConstraintAny { any });
     }
     Ok(constraints)
 }
 
-/// Codes that came with a request, by the method's id or name.
+/// The passcodes of a request, by the ID or name of their MFA method.
 pub type MfaPasscodes = BTreeMap<String, Vec<Secret>>;
 
-/// What became of them.
+/// The result of [`validate_mfa`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MfaOutcome {
-    /// The login may go on.
+    /// MFA has passed: every enforcement is satisfied, and the login may proceed.
     Right,
-    /// It may not, and this is why, in Vault's words.
+    /// MFA has failed, and the login must be rejected. Holds the reason, in Vault's words.
     Wrong(String),
 }
 
-/// Looks at the codes that somebody shows for `demands`. What it notes has to be committed, whatever it says.
+/// Validates `passcodes` against `constraints`. The caller must commit the transaction whatever the outcome, because it records used codes and failed attempts.
 pub async fn validate_mfa(
     store: &Transaction<'_>,
     constraints: &MfaConstraints,
@@ -90,12 +91,10 @@ pub async fn validate_mfa(
         let mut errors = Vec::new();
         let mut is_satisfied = false;
         for MfaConstraint { method, .. } in any {
-            let codes = passcodes.get(&method.id);
-            let codes = codes.or_else(|| {
-                passcodes
-                    .get(&method.name)
-                    .filter(|_| !method.name.is_empty())
-            });
+            let mut codes = passcodes.get(&method.id);
+            if codes.is_none() && !method.name.is_empty() {
+                codes = passcodes.get(&method.name);
+            }
             let outcome = match codes {
                 None => Err(format!(
                     "the request has no passcode for the MFA method with ID {} and name {}",
@@ -111,6 +110,7 @@ pub async fn validate_mfa(
                 Err(reason) => errors.push(reason),
             }
         }
+
         if !is_satisfied {
             let ids: Vec<_> = any
                 .iter()
@@ -142,17 +142,18 @@ async fn validate_passcode(
     let [code] = codes else {
         return reject(INVALID_PASSCODE);
     };
-    // As older clients write it.
+    // Older clients send the prefix `passcode=`.
     let code = code.reveal().trim();
     let code = code.strip_prefix("passcode=").unwrap_or(code);
+
     let record_name = secret_record_name(&method.id, entity_id);
-    let Some(key) = store.get::<MfaSecretRecord>(&record_name).await? else {
+    let Some(secret) = store.get::<MfaSecretRecord>(&record_name).await? else {
         return reject("MFA secret for this method is not set up for the entity");
     };
-    let parameters = key.manner.unwrap_or(method.manner);
-    let key = codes::decode(key.key.reveal());
-    let key =
-        key.ok_or_else(|| Failure::Internal("a stored MFA secret is malformed".to_owned()))?;
+    let parameters = secret.manner.unwrap_or(method.manner);
+    let key = totp::decode(secret.key.reveal())
+        .ok_or_else(|| Failure::Internal("a stored MFA secret is malformed".to_owned()))?;
+
     let mut usage = store
         .get::<MfaUsageRecord>(&record_name)
         .await?
@@ -167,16 +168,21 @@ async fn validate_passcode(
             .saturating_add(lockout_secs)
             .saturating_sub(now);
         return Ok(Err(format!(
-            "too many TOTP validation attempts ({}, with a limit of {}); try again in {remaining_secs} seconds",
+            "too many TOTP validation attempts ({}, with a limit of {}); try again in \
+             {remaining_secs} seconds",
             usage.failed, method.max_validation_attempts
         )));
     }
+
+    // A code that was already used counts as a failed attempt.
     let matching_step = parameters.find_matching_step(&key, code, now);
     let Some(step) = matching_step.filter(|step| !usage.steps.contains(step)) else {
-        (usage.failed, usage.failed_at) = (usage.failed.saturating_add(1), now);
+        usage.failed = usage.failed.saturating_add(1);
+        usage.failed_at = now;
         store.put(&record_name, &usage)?;
         return reject(INVALID_PASSCODE);
     };
+
     let oldest_step = parameters.time_step(now).saturating_sub(parameters.skew);
     usage.steps.retain(|step| *step >= oldest_step);
     usage.steps.push(step);
@@ -185,21 +191,21 @@ async fn validate_passcode(
     Ok(Ok(()))
 }
 
-/// Seconds for which a login waits for its second factor.
+/// How long a login awaits MFA.
 const PENDING_LOGIN_TTL_SECS: u64 = 300;
 
-/// A login that an auth method has granted, and that waits.
+/// A login that an auth method has granted, and that awaits MFA.
 #[derive(Serialize, Deserialize)]
 pub struct PendingMfaLogin {
-    /// What was granted.
+    /// The auth method's grant.
     pub grant: LoginGrant,
-    /// The method's mount.
+    /// The accessor of the auth mount.
     pub accessor: String,
-    /// Where the request went.
+    /// The path of the login request.
     pub path: String,
-    /// Whose login it is.
+    /// The ID of the entity that logs in.
     pub entity_id: String,
-    /// Seconds since the Unix epoch.
+    /// When the pending login expires, in seconds since the Unix epoch.
     pub until: u64,
 }
 
@@ -207,8 +213,7 @@ impl StoredRecord for PendingMfaLogin {
     const FOLDER: &str = "mfa-login";
 }
 
-/// Keeps a login; gives the id by which it goes on. It is found by the time until when it waits, so that those are found which nobody
-/// has gone on with.
+/// Stores a pending login, and returns its MFA request ID. Logins are stored in folders by expiry time, so that each call can find and delete abandoned ones.
 pub async fn store_pending_login(
     store: &Transaction<'_>,
     mut login: PendingMfaLogin,
@@ -227,6 +232,7 @@ pub async fn store_pending_login(
             }
         }
     }
+
     login.until = now + PENDING_LOGIN_TTL_SECS;
     let id = random::uuid()?;
     store.put(
@@ -236,7 +242,7 @@ pub async fn store_pending_login(
     Ok(id)
 }
 
-/// A login that waits, and where it is kept: to be removed when it goes on.
+/// Finds an unexpired pending login. Also returns its record name, which the caller removes when the login completes.
 pub async fn find_pending_login(
     store: &Transaction<'_>,
     id: &str,

@@ -5,8 +5,7 @@ use strongroom_kit::{Failure, Transaction};
 use super::records::{MfaMethodRecord, MfaSecretRecord, MfaUsageRecord, secret_record_name};
 use crate::records::Entity;
 
-/// Moves the secrets of `from` to the entity `to`, with their used codes and lockouts. `force` replaces a secret that `to` has. Returns a
-/// warning for each secret that was discarded instead.
+/// Moves the secrets of `sources` to the entity `target_id`, with their used codes and lockouts. `force` replaces a secret that the target has. Returns a warning for each secret that was discarded instead.
 pub(crate) async fn merge_secrets(
     store: &Transaction<'_>,
     sources: &[Entity],
@@ -21,6 +20,7 @@ pub(crate) async fn merge_secrets(
             let Some(key) = store.get::<MfaSecretRecord>(&source).await? else {
                 continue;
             };
+
             if force || !store.contains::<MfaSecretRecord>(&target).await? {
                 store.put(&target, &key)?;
                 store.put(
@@ -32,7 +32,8 @@ pub(crate) async fn merge_secrets(
                 )?;
             } else {
                 warnings.push(format!(
-                    "the secret of entity {} for MFA method {method_id} was discarded: the target entity has one, and force is not set",
+                    "the secret of entity {} for MFA method {method_id} was discarded: the target \
+                     entity has one, and force is not set",
                     entity.id
                 ));
             }

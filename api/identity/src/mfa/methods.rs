@@ -1,4 +1,4 @@
-//! Manages TOTP methods, and generates each user's key.
+//! Manages TOTP methods, and generates each entity's secret.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::{
 use crate::{
     records::{Entity, find_by_id},
     responses::IdentityListResponse,
-    totp::{self as codes, TotpAlgorithm, TotpParameters},
+    totp::{self, TotpAlgorithm, TotpParameters},
 };
 
 /// An MFA method.
@@ -88,7 +88,6 @@ async fn load_method(store: &Transaction<'_>, id: &str) -> Result<MfaMethodRecor
     })
 }
 
-/// All there are.
 pub(crate) async fn load_methods(store: &Transaction<'_>) -> Result<Vec<MfaMethodRecord>, Failure> {
     let mut methods = Vec::new();
     for id in store.names::<MfaMethodRecord>("").await? {
@@ -97,7 +96,6 @@ pub(crate) async fn load_methods(store: &Transaction<'_>) -> Result<Vec<MfaMetho
     Ok(methods)
 }
 
-/// Shows one.
 pub(crate) async fn read_method(
     cx: Cx<'_>,
     params: MfaMethodIdRequest,
@@ -109,7 +107,6 @@ pub(crate) async fn read_method(
     Ok(Data(MfaMethodResponse::new(cx, method)))
 }
 
-/// Lists.
 pub(crate) async fn list_methods(
     cx: Cx<'_>,
     (): (),
@@ -191,6 +188,7 @@ impl WriteTotpMethodRequest {
             1 => 1,
             _ => return invalid("skew must be 0 or 1"),
         };
+
         if !(1..=1024).contains(&self.key_size) {
             return invalid("key_size must be greater than zero, and 1024 at most");
         }
@@ -202,6 +200,7 @@ impl WriteTotpMethodRequest {
         if attempts == 0 {
             return invalid("max_validation_attempts must be greater than zero");
         }
+
         Ok(MfaMethodRecord {
             id,
             name: self.method_name,
@@ -225,7 +224,7 @@ pub(crate) struct CreateMfaMethodResponse {
     method_id: String,
 }
 
-/// Makes one, or changes that of the same name.
+/// Creates a method, or replaces the one with the same name.
 pub(crate) async fn create_method(
     cx: Cx<'_>,
     params: WriteTotpMethodRequest,
@@ -244,7 +243,7 @@ pub(crate) async fn create_method(
     }))
 }
 
-/// Changes one. What is not said is as usual, not as it was; only its name stays.
+/// Replaces the settings of a method. Omitted fields are reset to their defaults, except for the name.
 pub(crate) async fn update_method(
     cx: Cx<'_>,
     mut params: WriteTotpMethodRequest,
@@ -265,7 +264,7 @@ pub(crate) async fn update_method(
     cx.store.put(&method.id, &method)
 }
 
-/// Removes one.
+/// Deletes a method and the secrets of all its entities, unless an enforcement uses it.
 pub(crate) async fn delete_method(cx: Cx<'_>, params: MfaMethodIdRequest) -> Result<(), Failure> {
     if cx
         .store
@@ -315,7 +314,7 @@ struct TotpEnrollmentResponse {
     url: Secret,
 }
 
-/// A method of this namespace or of a parent, whose enforcements reach the entities here.
+/// Loads a method of this namespace or of a parent, whose enforcements also apply to the entities here.
 async fn load_own_or_inherited_method(cx: Cx<'_>, id: &str) -> Result<MfaMethodRecord, Failure> {
     if is_generic_name(id)
         && let Some(stored) = cx
@@ -341,12 +340,14 @@ async fn generate_secret(
     if method_id.is_empty() {
         return Err(Failure::bad_request("missing method ID"));
     }
+
     let method = load_own_or_inherited_method(cx, method_id).await?;
     let entity = match is_generic_name(entity_id) {
         true => find_by_id::<Entity>(cx.store, entity_id).await?,
         false => None,
     };
     let entity = entity.ok_or_else(|| Failure::bad_request("invalid entity ID"))?;
+
     let record_name = secret_record_name(&method.id, &entity.id);
     if cx
         .store
@@ -359,12 +360,14 @@ async fn generate_secret(
             method.name
         ));
     }
+
     let size = usize::try_from(method.key_size).unwrap_or_default();
     fips::check_hmac_key(size)?;
-    let key = codes::encode(&random::bytes(size)?);
+    let key = totp::encode(&random::bytes(size)?);
     let url = method.manner.url(&key, &method.issuer, &entity.id);
     let size = u32::try_from(method.qr_size).unwrap_or_default();
-    let barcode = codes::barcode_on_cpu_pool(&url, size).await?;
+    let barcode = totp::barcode_on_cpu_pool(&url, size).await?;
+
     let secret = MfaSecretRecord {
         key: Secret::from(key.to_string()),
         manner: None,
@@ -373,13 +376,13 @@ async fn generate_secret(
     Response::from_data(&TotpEnrollmentResponse { barcode, url })
 }
 
-/// Makes the key for the caller's.
+/// Generates a TOTP secret for the caller's entity.
 pub(crate) async fn generate(cx: Cx<'_>, params: MfaMethodIdRequest) -> Result<Response, Failure> {
     let entity_id = cx.request.caller.map_or("", |caller| caller.entity_id);
     generate_secret(cx, &params.method_id, entity_id).await
 }
 
-/// Makes the key for somebody's.
+/// Generates a TOTP secret for the entity that the request names.
 pub(crate) async fn admin_generate(
     cx: Cx<'_>,
     params: AdminTotpSecretRequest,
@@ -387,7 +390,7 @@ pub(crate) async fn admin_generate(
     generate_secret(cx, &params.method_id, &params.entity_id).await
 }
 
-/// Removes it.
+/// Deletes the TOTP secret of an entity.
 pub(crate) async fn admin_destroy(
     cx: Cx<'_>,
     params: AdminTotpSecretRequest,
@@ -400,7 +403,7 @@ pub(crate) async fn admin_destroy(
     Ok(())
 }
 
-/// Nobody shall think that there is a second factor.
+/// Fails explicitly, so that no operator believes that such a method protects logins.
 pub(crate) async fn reject_unsupported_method(
     _: Cx<'_>,
     _: strongroom_kit::UntypedParams,

@@ -3,14 +3,14 @@
 //! | file | |
 //! |---|---|
 //! | `records.rs` | stored methods, keys and attempts |
-//! | `methods.rs` | how codes are, and the keys of people's apps |
+//! | `methods.rs` | TOTP methods, and the enrollment of entities |
 //! | `merge.rs` | the secrets of merged entities |
-//! | `enforcements.rs` | which logins need one |
-//! | `logins.rs` | what the rest of the server asks: does this login need one, is it right |
+//! | `enforcements.rs` | which logins require MFA |
+//! | `logins.rs` | for the rest of the server: the MFA that a login requires, and its validation |
 //!
 //! Invariants
-//! - Keys lie behind the HSM's layer.
-//! - A code is right once. Who has guessed too often has to wait, whichever login and whichever node they try.
+//! - TOTP secrets are seal-wrapped.
+//! - A code is accepted only once. Too many invalid codes lock the entity out, for all logins and on all nodes.
 
 mod enforcements;
 pub(super) mod import;
@@ -56,7 +56,7 @@ pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
     .chain(unsupported_method_rows())
 }
 
-/// Those of others, which would have to be asked at every login.
+/// The third-party MFA methods, which would need a call to an external service at every login.
 fn unsupported_method_rows() -> impl Iterator<Item = Endpoint> {
     macro_rules! rows {
         ($($name:literal)*) => {[$(

@@ -5,19 +5,20 @@ use strongroom_kit::{Secret, StoredRecord};
 
 use crate::totp::TotpParameters;
 
-/// A method. By its id.
+/// A TOTP method, stored under its ID.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MfaMethodRecord {
     pub(crate) id: String,
-    /// Can be empty.
+    /// Empty if the method has no name.
     pub(crate) name: String,
     pub(super) issuer: String,
+    /// The TOTP parameters: algorithm, digits, period and skew.
     pub(crate) manner: TotpParameters,
-    /// Bytes of new keys.
+    /// The size of new secrets, in bytes.
     pub(super) key_size: i64,
-    /// Pixels of a side of the QR code; 0: none.
+    /// The width and height of the QR code in pixels, or 0 for no QR code.
     pub(super) qr_size: i64,
-    /// Wrong codes after which somebody has to wait.
+    /// The number of invalid codes after which an entity is locked out.
     pub(crate) max_validation_attempts: u32,
 }
 
@@ -25,11 +26,12 @@ impl StoredRecord for MfaMethodRecord {
     const FOLDER: &str = "mfa-method";
 }
 
-/// The key of somebody's app, in base32.
+/// An entity's TOTP secret for one method.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct MfaSecretRecord {
+    /// The secret, in base32.
     pub(crate) key: Secret,
-    /// The settings of an imported enrollment, which replace those of the method.
+    /// The TOTP parameters of an imported enrollment, which replace those of the method.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) manner: Option<TotpParameters>,
 }
@@ -39,19 +41,19 @@ impl StoredRecord for MfaSecretRecord {
     const WRAPPED: bool = true;
 }
 
-/// Where the key of an entity's app is, and what is known of its use.
+/// The name of an entity's [`MfaSecretRecord`] and [`MfaUsageRecord`] for a method.
 pub(crate) fn secret_record_name(method_id: &str, entity_id: &str) -> String {
     [method_id, "/", entity_id].concat()
 }
 
-/// What is known of the use of somebody's key.
+/// The recent use of an entity's secret, for replay protection and lockout.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct MfaUsageRecord {
-    /// Periods of which the code was used, as long as one of them could be used again.
+    /// The time steps whose code was used. Each is kept for as long as its code would be valid.
     pub(super) steps: Vec<u64>,
-    /// Wrong codes since the last right one.
+    /// The number of invalid codes since the last valid one.
     pub(super) failed: u32,
-    /// When that was, seconds since the Unix epoch.
+    /// The time of the last invalid code, in seconds since the Unix epoch.
     pub(super) failed_at: u64,
 }
 

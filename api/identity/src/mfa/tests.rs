@@ -5,7 +5,7 @@ use super::{
     MfaConstraints, MfaOutcome, MfaPasscodes, find_pending_login, required_mfa,
     store_pending_login, validate_mfa,
 };
-use crate::{ResolvedIdentity, effective_policies, totp as codes};
+use crate::{ResolvedIdentity, effective_policies, totp};
 
 const ACCESSOR: &str = "auth_userpass_1";
 
@@ -52,13 +52,13 @@ impl Lab {
     }
 
     fn code(&self, later: u64) -> String {
-        let manner = codes::TotpParameters {
-            algorithm: codes::TotpAlgorithm::Sha1,
+        let manner = totp::TotpParameters {
+            algorithm: totp::TotpAlgorithm::Sha1,
             digits: 6,
             period: 30,
             skew: 1,
         };
-        let key = codes::decode(&self.key).unwrap();
+        let key = totp::decode(&self.key).unwrap();
         manner
             .code(&key, manner.time_step(self.mount.now_ms / 1000) + later)
             .to_string()

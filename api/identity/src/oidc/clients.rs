@@ -1,5 +1,4 @@
-//! `oidc/client/…`, `oidc/assignment/…`, `oidc/scope/…`: programs that let people log in through this server, who may log in there, and what they are
-//! told about them.
+//! `oidc/client/…`, `oidc/assignment/…`, `oidc/scope/…`: the applications that use this server as their OIDC provider, the entities that may log in to them, and the claims that they receive.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +19,7 @@ use super::{
 };
 use crate::responses::IdentityListResponse;
 
-/// Of a client's secret, without what it begins with.
+/// The length of a client secret, without its prefix.
 const CLIENT_SECRET_LEN: usize = 64;
 
 /// An OIDC client.
@@ -90,7 +89,7 @@ pub(crate) struct WriteOidcClientRequest {
 
 const DEFAULT_TOKEN_TTL: Seconds = Seconds(86_400);
 
-/// Makes or changes one.
+/// Creates or updates a client.
 pub(crate) async fn write_client(
     cx: Cx<'_>,
     params: WriteOidcClientRequest,
@@ -134,10 +133,12 @@ pub(crate) async fn write_client(
             }
         }
     };
+
     client.redirect_uris = params.redirect_uris.unwrap_or(client.redirect_uris);
     client.assignments = params.assignments.unwrap_or(client.assignments);
     client.id_token_ttl = params.id_token_ttl.unwrap_or(client.id_token_ttl);
     client.access_token_ttl = params.access_token_ttl.unwrap_or(client.access_token_ttl);
+
     for name in &client.assignments {
         if OidcAssignment::load(store, name).await?.is_none() {
             return Err(Failure::BadRequest(format!(
@@ -145,6 +146,7 @@ pub(crate) async fn write_client(
             )));
         }
     }
+
     let key = match strongroom_kit::table::is_generic_name(&client.key) {
         true => NamedKey::load(store, &client.key).await?,
         false => None,
@@ -157,10 +159,11 @@ pub(crate) async fn write_client(
         ));
     }
     if client.key == DEFAULT_NAME {
-        // Others can know it before it signs.
+        // Generate the signing keys now, so that verifiers can fetch them before the first token.
         key.rotate_if_due(store, DEFAULT_NAME, cx.request.now_ms)
             .await?;
     }
+
     store.put(
         &client.client_id,
         &OidcClientNameRecord(params.name.clone()),
@@ -168,7 +171,6 @@ pub(crate) async fn write_client(
     store.put(&params.name, &client)
 }
 
-/// Shows one.
 pub(crate) async fn read_client(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
@@ -177,7 +179,6 @@ pub(crate) async fn read_client(
     Ok(Data(client.into()))
 }
 
-/// Removes one.
 pub(crate) async fn delete_client(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
     if let Some(client) = cx.store.get::<OidcClientRecord>(&name).await? {
         cx.store.remove::<OidcClientNameRecord>(&client.client_id);
@@ -186,7 +187,6 @@ pub(crate) async fn delete_client(cx: Cx<'_>, NamePath { name }: NamePath) -> Re
     Ok(())
 }
 
-/// Lists.
 pub(crate) async fn list_clients(
     cx: Cx<'_>,
     (): (),
@@ -205,7 +205,7 @@ pub(crate) async fn list_clients(
     IdentityListResponse::new(key_info.keys().cloned().collect(), key_info).map(Data)
 }
 
-/// All there are, by name.
+/// Loads all clients, with their names.
 pub(crate) async fn load_clients(
     store: &Transaction<'_>,
 ) -> Result<Vec<(String, OidcClientRecord)>, Failure> {
@@ -217,7 +217,7 @@ pub(crate) async fn load_clients(
     Ok(clients)
 }
 
-/// Refuses to remove what somebody still uses.
+/// Rejects the deletion of a record that others still refer to.
 fn check_unused(
     kind: &str,
     name: &str,
@@ -228,12 +228,13 @@ fn check_unused(
         return Ok(());
     }
     Err(Failure::BadRequest(format!(
-        "unable to delete {kind} {name:?} because it is currently referenced by these {referrer_kind}: {}",
+        "unable to delete {kind} {name:?} because it is currently referenced by these \
+         {referrer_kind}: {}",
         referrers.join(", ")
     )))
 }
 
-/// Makes or changes one.
+/// Creates or updates an assignment.
 pub(crate) async fn write_assignment(
     cx: Cx<'_>,
     change: PartialUpdate<OidcAssignment>,
@@ -246,7 +247,6 @@ pub(crate) async fn write_assignment(
     strongroom_kit::write_record(cx, change).await
 }
 
-/// Shows one.
 pub(crate) async fn read_assignment(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
@@ -255,7 +255,7 @@ pub(crate) async fn read_assignment(
     assignment.map(Data).ok_or(Failure::NotFound)
 }
 
-/// Lists.
+/// Lists the assignments, including the built-in one.
 pub(crate) async fn list_assignments(
     cx: Cx<'_>,
     (): (),
@@ -269,7 +269,6 @@ pub(crate) async fn list_assignments(
     strongroom_kit::KeyList::or_not_found(names)
 }
 
-/// Removes one.
 pub(crate) async fn delete_assignment(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
@@ -287,7 +286,7 @@ pub(crate) async fn delete_assignment(
     Ok(())
 }
 
-/// Makes or changes one.
+/// Creates or updates a scope.
 pub(crate) async fn write_scope(
     cx: Cx<'_>,
     change: PartialUpdate<OidcScope>,
@@ -307,7 +306,6 @@ pub(crate) async fn write_scope(
     cx.store.put(&change.name, &scope)
 }
 
-/// Removes one.
 pub(crate) async fn delete_scope(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
     let mut referrers = Vec::new();
     for provider in cx.store.names::<OidcProviderRecord>("").await? {

@@ -1,12 +1,12 @@
-//! `oidc/provider/…/authorize`, `token`, `userinfo`: how a user logs in to a program (OpenID Connect Core 1.0, code flow; RFC 7636).
+//! `oidc/provider/…/authorize`, `token`, `userinfo`: the authorization code flow, by which a user logs in to a client (OpenID Connect Core 1.0; RFC 7636).
 //!
-//! 1. A user who has a token here has a code made for the program (`authorize`). A page in their browser does so.
-//! 2. The browser takes the code to the program, which shows it with its own secret (`token`), and is told who they are.
-//! 3. With the access token that comes with it the program can ask again (`userinfo`).
+//! 1. A page in the user's browser requests an authorization code for the client, with the user's token (`authorize`).
+//! 2. The browser passes the code to the client, which authenticates and exchanges it for an ID token and an access token (`token`).
+//! 3. With the access token the client can request the user's current claims (`userinfo`).
 //!
 //! Invariants
-//! - A code is good once, for five minutes, for the program that it was made for; also if what comes with it is wrong.
-//! - An access token says who may ask about whom, and is good for nothing else here. It is signed, not stored.
+//! - A code is valid once, for five minutes, and only for the client that it was issued to. An exchange that fails a check of the code also consumes it.
+//! - An access token lets one client read the claims of one entity, and grants nothing else on this server. It is signed, not stored.
 
 use aws_lc_rs::constant_time;
 use base64::{
@@ -29,10 +29,10 @@ use super::{
 };
 use crate::ResolvedIdentity;
 
-/// Seconds for which a code is good.
+/// How long an authorization code is valid.
 const CODE_TTL_SECS: u64 = 300;
 
-/// What a code stands for. In folders by the time until when it is good, so that what nobody fetched is found.
+/// The request that an authorization code was issued for. Stored in folders by expiry time, so that unused codes can be found and deleted.
 #[derive(Serialize, Deserialize)]
 struct AuthorizationCodeRecord {
     provider: String,
@@ -41,11 +41,11 @@ struct AuthorizationCodeRecord {
     entity_id: String,
     scopes: Vec<String>,
     nonce: String,
-    /// Method and value (RFC 7636).
+    /// The method and value of the PKCE code challenge (RFC 7636).
     challenge: Option<(String, String)>,
-    /// When they logged in; only if the program has asked for a `max_age`.
+    /// When the user logged in. Set only if the request had a `max_age`.
     auth_time: Option<u64>,
-    /// Seconds since the Unix epoch.
+    /// When the code expires, in seconds since the Unix epoch.
     until: u64,
 }
 
@@ -58,7 +58,7 @@ fn code_record_name(code: &str, expires_at: u64) -> String {
     format!("{}/{hash}", expires_at / CODE_TTL_SECS)
 }
 
-/// A mistake, as programs want it (RFC 6749).
+/// An OAuth 2.0 error response (RFC 6749).
 struct OAuthProtocolError {
     status: u16,
     code: &'static str,
@@ -81,7 +81,7 @@ fn invalid_request(description: &str) -> OAuthProtocolError {
     oauth_error("invalid_request", description)
 }
 
-/// Either is answered with a JSON object without an envelope. What was written meanwhile stays: a code is used up.
+/// A protocol error is returned as a JSON object without an envelope. The request's writes are still committed, so a code stays consumed.
 enum OidcFlowError {
     Protocol(OAuthProtocolError),
     Failure(Failure),
@@ -165,7 +165,7 @@ struct OidcAuthorizeResponse {
     state: String,
 }
 
-/// Makes a code.
+/// Issues an authorization code.
 pub(crate) async fn authorize(
     cx: Cx<'_>,
     params: OidcAuthorizeRequest,
@@ -182,6 +182,7 @@ async fn issue_code(cx: Cx<'_>, params: &OidcAuthorizeRequest) -> Result<Secret,
     let store = cx.store;
     let provider = OidcProviderRecord::load(store, &params.name).await?;
     let provider = provider.ok_or_else(|| invalid_request("provider not found"))?;
+
     if params.client_id.is_empty() {
         return Err(oauth_error("invalid_client_id", "client_id parameter is required").into());
     }
@@ -203,6 +204,7 @@ async fn issue_code(cx: Cx<'_>, params: &OidcAuthorizeRequest) -> Result<Secret,
         let description = "client is not authorized to use the provider";
         return Err(oauth_error("unauthorized_client", description).into());
     }
+
     let scopes: Vec<_> = params.scope.split_whitespace().collect();
     if !scopes.contains(&OPENID_SCOPE) {
         return Err(invalid_request("scope parameter must contain the \"openid\" value").into());
@@ -216,6 +218,7 @@ async fn issue_code(cx: Cx<'_>, params: &OidcAuthorizeRequest) -> Result<Secret,
         }
     }
     let challenge = pkce_challenge(params, &client)?;
+
     let caller = cx.request.caller;
     let denied = |description| oauth_error("access_denied", description);
     let identity = resolve_identity(store, caller.map_or("", |caller| caller.entity_id)).await?;
@@ -224,6 +227,7 @@ async fn issue_code(cx: Cx<'_>, params: &OidcAuthorizeRequest) -> Result<Secret,
     if !client.allows_entity(store, &identity).await? {
         return Err(denied("identity entity not authorized by client assignment").into());
     }
+
     let login_time = caller.map_or(0, |caller| caller.since_ms / 1000);
     if let Some(max_age) = params.max_age {
         let max_age = u64::try_from(max_age).ok().filter(|age| *age > 0);
@@ -234,6 +238,7 @@ async fn issue_code(cx: Cx<'_>, params: &OidcAuthorizeRequest) -> Result<Secret,
             return Err(oauth_error("max_age_violation", description).into());
         }
     }
+
     delete_expired_codes(store, cx.now()).await?;
     let code = random::base62(32).map_err(Failure::from)?;
     let expires_at = cx.now() + CODE_TTL_SECS;
@@ -262,7 +267,7 @@ async fn issue_code(cx: Cx<'_>, params: &OidcAuthorizeRequest) -> Result<Secret,
     Ok(Secret::from(code.to_string()))
 }
 
-/// Whether `wanted` is the URI that an operator has allowed. On the program's own machine it may listen on any port (RFC 8252).
+/// Whether `requested` matches the allowed redirect URI. A loopback URI may have any port (RFC 8252).
 fn redirect_uri_matches(allowed: &str, requested: &str) -> bool {
     let loopback_parts = |uri: &str| {
         let rest = uri.strip_prefix("http://")?;
@@ -304,7 +309,7 @@ fn pkce_challenge(
     Ok(Some((method.to_owned(), params.code_challenge.clone())))
 }
 
-/// Removes codes that nobody has fetched, a thousand at a time.
+/// Deletes expired codes, up to a thousand from each folder.
 async fn delete_expired_codes(store: &Transaction<'_>, now: u64) -> Result<(), Failure> {
     for folder in store.names::<AuthorizationCodeRecord>("").await? {
         let bucket = folder.trim_end_matches('/').parse::<u64>();
@@ -351,23 +356,24 @@ struct OidcTokenResponse {
     token_type: &'static str,
 }
 
-/// Gives a program its tokens.
+/// Exchanges an authorization code for an ID token and an access token.
 pub(crate) async fn token(cx: Cx<'_>, params: OidcTokenRequest) -> Result<Response, Failure> {
     to_response(exchange_code(cx, &params).await, None)
 }
 
-/// Who it says it is, and its secret.
+/// The client ID and secret, from HTTP Basic authentication or else from the request's fields.
 fn client_credentials(cx: Cx<'_>, params: &OidcTokenRequest) -> (String, Secret) {
     let header = cx.request.authorization.split_once(' ');
     let basic = header.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"));
-    let decoded = basic.and_then(|(_, text)| BASE64_STANDARD.decode(text.trim()).ok());
-    let decoded = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
-    let decoded = decoded.map(Secret::from);
+    let decoded = basic
+        .and_then(|(_, text)| BASE64_STANDARD.decode(text.trim()).ok())
+        .and_then(|bytes| String::from_utf8(bytes).ok())
+        .map(Secret::from);
     let id_and_secret = decoded
         .as_ref()
         .and_then(|text| text.reveal().split_once(':'));
     match id_and_secret {
-        // RFC 6749, 2.3.1: both are encoded as in a form.
+        // RFC 6749, 2.3.1: both are form-encoded.
         Some((id, secret)) => {
             let text = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
             (text(id), Secret::from(text(secret)))
@@ -412,6 +418,7 @@ async fn exchange_code(
         let description = "client is not authorized to use the provider";
         return Err(oauth_error("unauthorized_client", description).into());
     }
+
     if params.grant_type != "authorization_code" {
         let description = "unsupported grant_type or parameter is empty value";
         return Err(oauth_error("unsupported_grant_type", description).into());
@@ -423,6 +430,7 @@ async fn exchange_code(
     if params.redirect_uri.is_empty() {
         return Err(invalid_request("redirect_uri parameter is required").into());
     }
+
     let reject = |description| oauth_error("invalid_grant", description);
     let code = consume_code(store, presented_code, cx.now()).await?;
     let code = code.ok_or_else(|| reject("authorization grant is invalid or expired"))?;
@@ -437,18 +445,20 @@ async fn exchange_code(
         return Err(reject(description).into());
     }
     check_pkce_verifier(&code, params.code_verifier.reveal())?;
-    let identity = resolve_identity(store, &code.entity_id).await?;
-    let identity = identity.filter(|identity| !identity.entity.disabled);
-    let identity =
-        identity.ok_or_else(|| reject("identity entity associated with the request not found"))?;
+
+    let identity = resolve_identity(store, &code.entity_id)
+        .await?
+        .filter(|identity| !identity.entity.disabled)
+        .ok_or_else(|| reject("identity entity associated with the request not found"))?;
     if !client.allows_entity(store, &identity).await? {
         let description = "identity entity not authorized by client assignment";
         return Err(oauth_error("access_denied", description).into());
     }
+
     issue_tokens(cx, &provider, &client, &code, presented_code, &identity).await
 }
 
-/// Takes the code out: it is good once.
+/// Deletes the code, so that it can be used only once. Returns its record unless it has expired.
 async fn consume_code(
     store: &Transaction<'_>,
     presented_code: &str,
@@ -490,7 +500,7 @@ fn check_pkce_verifier(
     Err(oauth_error("invalid_grant", description))
 }
 
-/// What programs learn besides who it is.
+/// Renders the claims of those `scopes` that the provider supports.
 async fn scope_claims(
     cx: Cx<'_>,
     provider: &OidcProviderRecord,
@@ -533,11 +543,11 @@ struct OidcIdTokenClaims<'a> {
     more: Map<String, Value>,
 }
 
-/// What an access token says.
+/// The claims of an access token.
 #[derive(Serialize, Deserialize)]
 struct OidcAccessTokenClaims {
     iss: String,
-    /// Where it is good: `userinfo`. An identity token has a program there.
+    /// The URL of the `userinfo` endpoint. This distinguishes it from an ID token or identity token, whose audience is a client ID.
     aud: String,
     sub: String,
     client_id: String,
@@ -562,13 +572,15 @@ async fn issue_tokens(
                 "client is not authorized to use the key",
             )
         })?;
+
     let issuer = provider.issuer(cx, &code.provider).await?;
     let now = cx.now();
-    // Nobody can check it for longer.
+    // A token cannot be verified for longer than the key's `verification_ttl`.
     let access_token_ttl = client.access_token_ttl.min(key.verification_ttl).0;
     let signer = key
         .rotate_if_due(cx.store, &client.key, cx.request.now_ms)
         .await?;
+
     let access = OidcAccessTokenClaims {
         aud: [&issuer, "/userinfo"].concat(),
         iss: issuer.clone(),
@@ -578,6 +590,7 @@ async fn issue_tokens(
         exp: now.saturating_add(access_token_ttl),
     };
     let access = signer.sign(&access).await?;
+
     let id_token_ttl = client.id_token_ttl.min(key.verification_ttl).0;
     let claims = OidcIdTokenClaims {
         iss: &issuer,
@@ -616,7 +629,7 @@ struct OidcUserInfoResponse {
     more: Map<String, Value>,
 }
 
-/// Tells a program who somebody is, now.
+/// Returns the current claims of the entity that an access token was issued for.
 pub(crate) async fn user_info(
     cx: Cx<'_>,
     OidcProviderPath { name }: OidcProviderPath,
@@ -629,6 +642,7 @@ async fn load_user_info(cx: Cx<'_>, name: &str) -> Result<OidcUserInfoResponse, 
     let reject = |description| oauth_error("invalid_token", description);
     let provider = OidcProviderRecord::load(store, name).await?;
     let provider = provider.ok_or_else(|| invalid_request("provider not found"))?;
+
     let header = cx.request.authorization.split_once(' ');
     let bearer = header.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     let (_, token) = bearer.ok_or_else(|| reject("access token must be sent as a Bearer token"))?;
@@ -646,9 +660,11 @@ async fn load_user_info(cx: Cx<'_>, name: &str) -> Result<OidcUserInfoResponse, 
     if !is_valid {
         return Err(invalid_token().into());
     }
-    let client = OidcClientRecord::load_by_id(store, &claims.client_id).await?;
-    let client = client.filter(|client| provider.allows_client(&client.client_id));
-    let client = client.ok_or_else(|| oauth_error("access_denied", "client not found"))?;
+
+    let client = OidcClientRecord::load_by_id(store, &claims.client_id)
+        .await?
+        .filter(|client| provider.allows_client(&client.client_id))
+        .ok_or_else(|| oauth_error("access_denied", "client not found"))?;
     let identity = resolve_identity(store, &claims.sub).await?;
     let identity = identity
         .filter(|identity| !identity.entity.disabled)
@@ -657,6 +673,7 @@ async fn load_user_info(cx: Cx<'_>, name: &str) -> Result<OidcUserInfoResponse, 
         let description = "identity entity not authorized by client assignment";
         return Err(oauth_error("access_denied", description).into());
     }
+
     let extra_claims = scope_claims(cx, &provider, &claims.scope, &identity).await?;
     let sub = identity.entity.id;
     Ok(OidcUserInfoResponse {

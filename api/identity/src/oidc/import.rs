@@ -16,19 +16,19 @@ use crate::import::check_id;
 /// A named key.
 #[derive(Debug, Default)]
 pub struct OidcKey {
-    /// That of keys that are generated later, such as `RS256`.
+    /// The algorithm of keys that are generated later, such as `RS256`.
     pub algorithm: String,
-    /// Seconds.
+    /// The interval between rotations, in seconds.
     pub rotation_period: u64,
-    /// Seconds.
+    /// How long a public key remains published after rotation, in seconds.
     pub verification_ttl: u64,
-    /// `*` allows all.
+    /// The clients that may use the key. `*` allows all.
     pub allowed_client_ids: Vec<String>,
     /// The private key that signs, then the next one. Missing ones are generated.
     pub signing: Vec<JwkMembers>,
     /// Earlier public keys, and until when they are published, in milliseconds since the Unix epoch.
     pub retired: Vec<(JwkMembers, u64)>,
-    /// Milliseconds since the Unix epoch.
+    /// The time of the next rotation, in milliseconds since the Unix epoch.
     pub next_rotation: u64,
 }
 
@@ -43,6 +43,7 @@ fn check_name(name: &str) -> Result<(), Failure> {
 pub fn oidc_key(store: &Transaction<'_>, name: &str, key: OidcKey) -> Result<(), Failure> {
     check_name(name)?;
     let algorithm = jwk::parse_algorithm(&key.algorithm)?;
+
     let mut pairs = Vec::new();
     for imported_jwk in key.signing.iter().take(2) {
         pairs.push((
@@ -56,12 +57,14 @@ pub fn oidc_key(store: &Transaction<'_>, name: &str, key: OidcKey) -> Result<(),
     for (private, public) in &pairs {
         store.put(&private.id, public)?;
     }
+
     let mut retired = Vec::new();
     for (imported_jwk, expires_at_ms) in &key.retired {
         let id = jwk::key_id(imported_jwk)?;
         store.put(id, &jwk::to_public_key(imported_jwk, Some(*expires_at_ms))?)?;
         retired.push((id.to_owned(), *expires_at_ms));
     }
+
     let mut private = pairs.into_iter().map(|(private, _)| private);
     let signing = private.next().zip(private.next());
     let stored = NamedKey {
@@ -70,7 +73,11 @@ pub fn oidc_key(store: &Transaction<'_>, name: &str, key: OidcKey) -> Result<(),
         verification_ttl: Seconds(key.verification_ttl),
         allowed_client_ids: key.allowed_client_ids,
         // The first rotation generates the signing keys.
-        next_rotation: signing.as_ref().map_or(0, |_| key.next_rotation),
+        next_rotation: if signing.is_some() {
+            key.next_rotation
+        } else {
+            0
+        },
         signing,
         retired,
     };
@@ -86,7 +93,7 @@ pub struct OidcRole {
     pub key: String,
     /// Additional claims. See [`check_template`].
     pub template: String,
-    /// Seconds.
+    /// The TTL of its tokens, in seconds.
     pub ttl: u64,
 }
 
@@ -136,9 +143,9 @@ pub struct OidcClient {
     pub assignments: Vec<String>,
     /// The name of its key.
     pub key: String,
-    /// Seconds.
+    /// The TTL of its ID tokens, in seconds.
     pub id_token_ttl: u64,
-    /// Seconds.
+    /// The TTL of its access tokens, in seconds.
     pub access_token_ttl: u64,
 }
 

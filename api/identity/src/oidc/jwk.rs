@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use ::rsa::{BoxedUint, pkcs8::EncodePrivateKey as _};
 use aws_lc_rs::{
     encoding::{AsDer as _, PublicKeyX509Der},
-    rsa::{KeyPair as RsaPair, PublicKey as RsaPublic, PublicKeyComponents},
-    signature::{EcdsaKeyPair, Ed25519KeyPair},
+    rsa::PublicKeyComponents,
+    signature::{EcdsaKeyPair, Ed25519KeyPair, RsaKeyPair},
 };
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use strongroom_kit::{Failure, Secret};
@@ -41,7 +41,7 @@ pub(super) fn parse_algorithm(name: &str) -> Result<OidcSigningAlgorithm, Failur
         .map_err(|_| Failure::bad_request("unknown signing algorithm"))
 }
 
-/// The ID, which can be a part of a path.
+/// The `kid` member, validated so that it can be part of a storage path.
 pub(super) fn key_id(jwk: &JwkMembers) -> Result<&str, Failure> {
     let id = member(jwk, "kid")?;
     check_id(id).map(|()| id)
@@ -56,7 +56,7 @@ fn verification_key(jwk: &JwkMembers, algorithm: OidcSigningAlgorithm) -> Result
                 e: decode_member(jwk, "e")?.to_vec(),
             };
             let der: PublicKeyX509Der<'_> = components.as_der().map_err(malformed)?;
-            let key = RsaPublic::from_der(der.as_ref()).map_err(malformed)?;
+            let key = aws_lc_rs::rsa::PublicKey::from_der(der.as_ref()).map_err(malformed)?;
             key.as_ref().to_vec()
         }
         OidcSignatureScheme::Ecdsa(..) => {
@@ -90,7 +90,7 @@ pub(super) fn to_public_key(
     })
 }
 
-/// Fails unless the private part matches the public one.
+/// Converts a private key to PKCS#8. Fails unless the private part matches the public one.
 pub(super) fn to_private_key(jwk: &JwkMembers) -> Result<OidcPrivateKey, Failure> {
     let algorithm = parse_algorithm(member(jwk, "alg")?)?;
     let pkcs8: Zeroizing<Vec<u8>> = Zeroizing::new(match algorithm.scheme().0 {
@@ -107,22 +107,25 @@ pub(super) fn to_private_key(jwk: &JwkMembers) -> Result<OidcPrivateKey, Failure
                 primes,
             );
             let der = key.map_err(malformed)?.to_pkcs8_der().map_err(malformed)?;
-            RsaPair::from_pkcs8(der.as_bytes()).map_err(malformed)?;
+            RsaKeyPair::from_pkcs8(der.as_bytes()).map_err(malformed)?;
             der.as_bytes().to_vec()
         }
         OidcSignatureScheme::Ecdsa(scheme, _) => {
-            let (scalar, point) = (decode_member(jwk, "d")?, verification_key(jwk, algorithm)?);
+            let scalar = decode_member(jwk, "d")?;
+            let point = verification_key(jwk, algorithm)?;
             let pair = EcdsaKeyPair::from_private_key_and_public_key(scheme, &scalar, &point);
             let der = pair.map_err(malformed)?.to_pkcs8v1().map_err(malformed)?;
             der.as_ref().to_vec()
         }
         OidcSignatureScheme::Ed25519 => {
-            let (seed, point) = (decode_member(jwk, "d")?, decode_member(jwk, "x")?);
+            let seed = decode_member(jwk, "d")?;
+            let point = decode_member(jwk, "x")?;
             let pair = Ed25519KeyPair::from_seed_and_public_key(&seed, &point);
             let der = pair.map_err(malformed)?.to_pkcs8().map_err(malformed)?;
             der.as_ref().to_vec()
         }
     });
+
     Ok(OidcPrivateKey {
         id: key_id(jwk)?.to_owned(),
         algorithm,

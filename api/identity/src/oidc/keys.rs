@@ -30,9 +30,10 @@ pub(crate) struct WriteOidcKeyRequest {
     allowed_client_ids: Option<Vec<String>>,
 }
 
-/// Makes or changes one.
+/// Creates or updates a named key.
 pub(crate) async fn write_key(cx: Cx<'_>, params: WriteOidcKeyRequest) -> Result<(), Failure> {
-    let (store, now_ms) = (cx.store, cx.request.now_ms);
+    let store = cx.store;
+    let now_ms = cx.request.now_ms;
     let old = NamedKey::load(store, &params.name).await?;
     let mut key = old.unwrap_or_default();
     key.rotation_period = params.rotation_period.unwrap_or(key.rotation_period);
@@ -47,6 +48,7 @@ pub(crate) async fn write_key(cx: Cx<'_>, params: WriteOidcKeyRequest) -> Result
             "verification_ttl cannot be longer than 10x rotation_period",
         ));
     }
+
     let roles = roles_using_key(store, &params.name).await?;
     if roles
         .iter()
@@ -57,11 +59,12 @@ pub(crate) async fn write_key(cx: Cx<'_>, params: WriteOidcKeyRequest) -> Result
             params.name, key.verification_ttl.0
         )));
     }
+
     let clients = clients::load_clients(store).await?;
     let mut clients = clients
         .iter()
         .filter(|(_, client)| client.key == params.name);
-    // Only when it is set: a stored key that is already too short for a client can still have its other settings changed.
+    // Checked only if the request sets it: a stored key whose `verification_ttl` is already too short for a client can still have its other settings changed.
     if params.verification_ttl.is_some()
         && clients.any(|(_, client)| client.id_token_ttl > key.verification_ttl)
     {
@@ -70,6 +73,7 @@ pub(crate) async fn write_key(cx: Cx<'_>, params: WriteOidcKeyRequest) -> Result
             params.name, key.verification_ttl.0
         )));
     }
+
     key.allowed_client_ids = params.allowed_client_ids.unwrap_or(key.allowed_client_ids);
     let algorithm = match params.algorithm {
         Some(name) => serde_json::from_value(name.into())
@@ -85,6 +89,7 @@ pub(crate) async fn write_key(cx: Cx<'_>, params: WriteOidcKeyRequest) -> Result
         key.algorithm = algorithm;
         key.rotate(store, now_ms, key.verification_ttl).await?;
     }
+
     key.next_rotation = key
         .next_rotation
         .min(add_seconds(now_ms, key.rotation_period));
@@ -101,7 +106,6 @@ pub(crate) struct RotateOidcKeyRequest {
     verification_ttl: Option<Seconds>,
 }
 
-/// Rotates one now.
 pub(crate) async fn rotate_key(cx: Cx<'_>, params: RotateOidcKeyRequest) -> Result<(), Failure> {
     let Some(mut key) = NamedKey::load(cx.store, &params.name).await? else {
         return Err(Failure::BadRequest(format!(
@@ -128,7 +132,6 @@ pub(crate) struct OidcKeyResponse {
     allowed_client_ids: Vec<String>,
 }
 
-/// Shows one.
 pub(crate) async fn read_key(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
@@ -143,18 +146,18 @@ pub(crate) async fn read_key(
     }))
 }
 
-/// Whether there is one of this name.
 pub(crate) async fn key_exists(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<bool, Failure> {
     Ok(NamedKey::load(cx.store, &name).await?.is_some())
 }
 
-/// Removes one: what it has signed cannot be checked any more.
+/// Deletes a named key with its public keys, so that its tokens can no longer be verified.
 pub(crate) async fn delete_key(cx: Cx<'_>, NamePath { name }: NamePath) -> Result<(), Failure> {
     if name == DEFAULT_NAME {
         return Err(Failure::BadRequest(format!(
             "deletion of key {DEFAULT_NAME:?} not allowed"
         )));
     }
+
     let roles = roles_using_key(cx.store, &name).await?;
     if !roles.is_empty() {
         let roles: Vec<_> = roles.into_iter().map(|(name, _)| name).collect();
@@ -163,15 +166,20 @@ pub(crate) async fn delete_key(cx: Cx<'_>, NamePath { name }: NamePath) -> Resul
             roles.join(", ")
         )));
     }
-    let clients = clients::load_clients(cx.store).await?.into_iter();
-    let clients = clients.filter(|(_, client)| client.key == name);
-    let clients: Vec<_> = clients.map(|(name, _)| name).collect();
+
+    let clients: Vec<_> = clients::load_clients(cx.store)
+        .await?
+        .into_iter()
+        .filter(|(_, client)| client.key == name)
+        .map(|(name, _)| name)
+        .collect();
     if !clients.is_empty() {
         return Err(Failure::BadRequest(format!(
             "key {name:?} cannot be deleted while these clients use it: {}",
             clients.join(", ")
         )));
     }
+
     let Some(key) = cx.store.get::<NamedKey>(&name).await? else {
         return Ok(());
     };
@@ -186,7 +194,7 @@ pub(crate) async fn delete_key(cx: Cx<'_>, NamePath { name }: NamePath) -> Resul
     Ok(())
 }
 
-/// Lists names.
+/// Lists the named keys, including the built-in one.
 pub(crate) async fn list_keys(cx: Cx<'_>, (): ()) -> Result<Data<KeyList>, Failure> {
     let mut names = cx.store.names_page::<NamedKey>("", &cx.page()?).await?;
     if !names.iter().any(|name| name == DEFAULT_NAME) {

@@ -52,7 +52,7 @@ const UNSUPPORTED_TOKEN_FIELDS: &[UnsupportedField] = &[UnsupportedField::ignore
     "the scopes are those of the authorization request",
 )];
 
-/// For programs that let people log in through this server.
+/// The endpoints of the OIDC provider, through which users log in to other applications.
 #[rustfmt::skip]
 fn provider_rows() -> impl IntoIterator<Item = Endpoint> {
     [
@@ -144,9 +144,10 @@ async fn write_config(
     Ok(response.with_warning(ISSUER_CHANGED_WARNING))
 }
 
-const ISSUER_CHANGED_WARNING: &str = "All tokens must be validated against this issuer, including those that were issued before the change.";
+const ISSUER_CHANGED_WARNING: &str = "All tokens must be validated against this issuer, including \
+    those that were issued before the change.";
 
-/// Scheme, host and port, and nothing else.
+/// Fails unless `issuer` has only a scheme, a host and an optional port.
 fn check_issuer(issuer: &str) -> Result<(), Failure> {
     let host = issuer.strip_prefix("https://");
     let host = host.or_else(|| issuer.strip_prefix("http://"));
@@ -159,7 +160,7 @@ fn check_issuer(issuer: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Who tokens say they are from. An address of this node would be another one on each.
+/// The `iss` claim of identity tokens. It does not default to the node's address, which differs from node to node.
 async fn issuer_url(cx: Cx<'_>) -> Result<String, Failure> {
     let config = cx
         .store
@@ -214,7 +215,7 @@ async fn read_jwks(cx: Cx<'_>, (): ()) -> Result<PlainJson<OidcJwksResponse>, Fa
     Ok(PlainJson(OidcJwksResponse { keys }))
 }
 
-/// The key of this id, unless all that it has signed is over.
+/// Loads a public key by its ID, unless it was retired and its verification TTL has passed.
 async fn load_published_key(cx: Cx<'_>, id: &str) -> Result<Option<OidcPublicKey>, Failure> {
     if !strongroom_kit::table::is_generic_name(id) || id.len() > 64 {
         return Ok(None);
@@ -226,7 +227,7 @@ async fn load_published_key(cx: Cx<'_>, id: &str) -> Result<Option<OidcPublicKey
     }))
 }
 
-/// What every token says.
+/// The claims of an identity token. `more` holds those of the role's template.
 #[derive(Serialize, Deserialize)]
 struct IdentityTokenClaims {
     iss: String,
@@ -254,7 +255,8 @@ async fn generate_identity_token(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
 ) -> Result<Data<IdentityTokenResponse>, Failure> {
-    let (store, now) = (cx.store, cx.now());
+    let store = cx.store;
+    let now = cx.now();
     let Some(role) = store.get::<IdentityTokenRole>(&name).await? else {
         return Err(Failure::BadRequest(format!("role {name:?} not found")));
     };
@@ -267,12 +269,14 @@ async fn generate_identity_token(
             role.key
         )));
     }
+
     let entity_id = cx.request.caller.map_or("", |caller| caller.entity_id);
     let Some(identity) = resolve_identity(store, entity_id).await? else {
         return Err(Failure::bad_request(
             "no entity associated with the request's token",
         ));
     };
+
     let ttl = role.ttl.min(key.verification_ttl).0;
     let claims = IdentityTokenClaims {
         iss: issuer_url(cx).await?,
@@ -345,8 +349,9 @@ async fn inactive_reason(
     let Some(claims) = key.and_then(|key| token.claims::<IdentityTokenClaims>(&key)) else {
         return Ok(Some("unable to validate the token signature"));
     };
+
     let entity = find_by_id::<Entity>(cx.store, &claims.sub).await?;
-    // A role's template may set it.
+    // A role's template may set `nbf`.
     let not_before = claims.more.get("nbf").map(Value::as_u64);
     Ok(if claims.iss != issuer_url(cx).await? {
         Some("error validating claims: invalid issuer claim (iss)")

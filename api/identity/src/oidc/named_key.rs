@@ -1,8 +1,6 @@
-//! Stored named keys. Each is a row of signing keys: one signs, the next is known to others already, and those before it are known
-//! until no token that they have signed is valid.
+//! Stored named keys. Each is a sequence of signing keys: the current one signs, the next is already published, and retired ones stay published until all of their tokens have expired.
 //!
-//! A key is rotated when it is time and something is to be signed: nothing has to watch the clock, and who keeps the public keys for a
-//! while has seen the new one before it signs.
+//! A key is rotated when it is used after its rotation time, so no timer is needed. A verifier that caches the public keys has seen the new one before it signs.
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, Seconds, StoredRecord, Transaction};
@@ -12,7 +10,7 @@ use super::{
     successor,
 };
 
-/// There from the start, for all clients. Its signing keys are made when a role wants them.
+/// The name of the built-in key, which allows all clients. Its signing keys are generated when a role or client first needs them.
 pub(crate) const DEFAULT_NAME: &str = "default";
 const ONE_DAY: Seconds = Seconds(86_400);
 
@@ -23,11 +21,11 @@ pub(crate) struct NamedKey {
     pub(super) rotation_period: Seconds,
     pub(crate) verification_ttl: Seconds,
     pub(super) allowed_client_ids: Vec<String>,
-    /// The one that signs, and the next.
+    /// The current signing key and the next one. `None` until the first rotation.
     pub(super) signing: Option<(OidcPrivateKey, OidcPrivateKey)>,
-    /// Ids of those before, and until when (in milliseconds) they are known.
+    /// The ID of each retired key, and until when it is published, in milliseconds since the Unix epoch.
     pub(super) retired: Vec<(String, u64)>,
-    /// In milliseconds.
+    /// When the next rotation is due, in milliseconds since the Unix epoch.
     pub(super) next_rotation: u64,
 }
 
@@ -51,30 +49,33 @@ impl Default for NamedKey {
 }
 
 impl NamedKey {
-    /// The one of this name.
+    /// Loads a named key. The built-in key exists even if it is not stored.
     pub(crate) async fn load(store: &Transaction<'_>, name: &str) -> Result<Option<Self>, Failure> {
         let stored = store.get::<Self>(name).await?;
         let default = || Self {
             allowed_client_ids: vec!["*".to_owned()],
             ..Self::default()
         };
-        Ok(stored.or_else(|| (name == DEFAULT_NAME).then(default)))
+        match stored {
+            None if name == DEFAULT_NAME => Ok(Some(default())),
+            stored => Ok(stored),
+        }
     }
 
-    /// Whether roles with this client id may use it.
+    /// Whether a role or client with this client ID may use the key.
     pub(crate) fn allows_client(&self, client_id: &str) -> bool {
         let mut allowed = self.allowed_client_ids.iter();
         allowed.any(|allowed| allowed == "*" || allowed == client_id)
     }
 
-    /// Ids of its public keys that others may need.
+    /// The IDs of the current, next and retired public keys.
     pub(crate) fn public_key_ids(&self) -> impl Iterator<Item = &str> {
         let signing = self.signing.iter();
         let signing = signing.flat_map(|(current, next)| [current.id.as_str(), next.id.as_str()]);
         signing.chain(self.retired.iter().map(|(id, _)| id.as_str()))
     }
 
-    /// What signs now; makes and rotates as it is time.
+    /// Returns the current signing key, after generating or rotating the keys if that is due.
     pub(crate) async fn rotate_if_due(
         &mut self,
         store: &Transaction<'_>,
@@ -90,7 +91,7 @@ impl NamedKey {
         signing.ok_or_else(|| Failure::Internal("a named key has no signing key".to_owned()))
     }
 
-    /// The next one signs from now on; who signed until now is known for `known` more.
+    /// Makes the next key the current one. The replaced key stays published for `verification_ttl`.
     pub(super) async fn rotate(
         &mut self,
         store: &Transaction<'_>,
@@ -111,6 +112,7 @@ impl NamedKey {
             ),
         });
         self.next_rotation = add_seconds(now_ms, self.rotation_period);
+
         self.retired.retain(|(id, expires_at_ms)| {
             let is_published = *expires_at_ms > now_ms;
             if !is_published {

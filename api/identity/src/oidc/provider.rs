@@ -14,7 +14,7 @@ use super::{
 };
 use crate::responses::IdentityListResponse;
 
-/// Makes or changes one.
+/// Creates or updates a provider.
 pub(crate) async fn write_provider(
     cx: Cx<'_>,
     change: PartialUpdate<OidcProviderRecord>,
@@ -40,7 +40,6 @@ pub(crate) async fn write_provider(
     strongroom_kit::store::warning(super::ISSUER_CHANGED_WARNING)
 }
 
-/// Shows one.
 pub(crate) async fn read_provider(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
@@ -58,7 +57,7 @@ pub(crate) struct ListOidcProvidersRequest {
     allowed_client_id: String,
 }
 
-/// Lists.
+/// Lists the providers, including the built-in one.
 pub(crate) async fn list_providers(
     cx: Cx<'_>,
     params: ListOidcProvidersRequest,
@@ -68,6 +67,7 @@ pub(crate) async fn list_providers(
         names.push(DEFAULT_NAME.to_owned());
     }
     names.sort();
+
     let page = cx.page()?;
     let mut key_info = BTreeMap::new();
     for name in names.into_iter().filter(|name| *name > page.after) {
@@ -86,7 +86,6 @@ pub(crate) async fn list_providers(
     IdentityListResponse::new(key_info.keys().cloned().collect(), key_info).map(Data)
 }
 
-/// Removes one.
 pub(crate) async fn delete_provider(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
@@ -135,19 +134,17 @@ pub(crate) struct OidcProviderDiscoveryResponse {
     code_challenge_methods_supported: [&'static str; 2],
 }
 
-/// Tells them.
 pub(crate) async fn read_discovery_document(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
 ) -> Result<PlainJson<OidcProviderDiscoveryResponse>, Failure> {
     let provider = OidcProviderRecord::load(cx.store, &name).await?;
     let provider = provider.ok_or(Failure::NotFound)?;
-    let (issuer, host) = (
-        provider.issuer(cx, &name).await?,
-        provider.base_url(cx).await?,
-    );
+    let issuer = provider.issuer(cx, &name).await?;
+    let host = provider.base_url(cx).await?;
     let mut scopes = provider.scopes_supported;
     scopes.push(OPENID_SCOPE.to_owned());
+
     Ok(PlainJson(OidcProviderDiscoveryResponse {
         jwks_uri: [&issuer, "/.well-known/keys"].concat(),
         authorization_endpoint: [
@@ -179,7 +176,7 @@ pub(crate) async fn read_discovery_document(
     }))
 }
 
-/// Tells them what tokens are checked with: the keys of all programs that may use the provider.
+/// Returns the public keys of all clients that may use the provider.
 pub(crate) async fn read_jwks(
     cx: Cx<'_>,
     NamePath { name }: NamePath,
@@ -194,6 +191,7 @@ pub(crate) async fn read_jwks(
         .collect();
     names.sort();
     names.dedup();
+
     let mut keys = Vec::new();
     for name in names {
         let key = NamedKey::load(cx.store, &name).await?;

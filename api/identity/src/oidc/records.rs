@@ -25,23 +25,26 @@ impl StoredRecord for OidcProviderRecord {
 }
 
 impl OidcProviderRecord {
-    /// The one of this name; `default` is there from the start.
+    /// Loads a provider. The built-in provider `default` exists even if it is not stored.
     pub(crate) async fn load(store: &Transaction<'_>, name: &str) -> Result<Option<Self>, Failure> {
         let stored = store.get::<Self>(name).await?;
         let default = || Self {
             allowed_client_ids: vec!["*".to_owned()],
             ..Self::default()
         };
-        Ok(stored.or_else(|| (name == DEFAULT_NAME).then(default)))
+        match stored {
+            None if name == DEFAULT_NAME => Ok(Some(default())),
+            stored => Ok(stored),
+        }
     }
 
-    /// Whether a program may use it.
+    /// Whether the client may use this provider.
     pub(crate) fn allows_client(&self, client_id: &str) -> bool {
         let mut allowed = self.allowed_client_ids.iter();
         allowed.any(|allowed| allowed == "*" || allowed == client_id)
     }
 
-    /// Scheme, host and port.
+    /// The scheme, host and port of the issuer: the provider's own, or else those of `oidc/config`.
     pub(super) async fn base_url(&self, cx: Cx<'_>) -> Result<String, Failure> {
         if !self.issuer.is_empty() {
             return Ok(self.issuer.clone());
@@ -50,7 +53,7 @@ impl OidcProviderRecord {
         Ok(config.unwrap_or_default().issuer)
     }
 
-    /// Who its tokens say they are from.
+    /// The `iss` claim of the provider's tokens.
     pub(crate) async fn issuer(&self, cx: Cx<'_>, name: &str) -> Result<String, Failure> {
         let host = self.base_url(cx).await?;
         Ok([&host, "/v1/", cx.request.mount.path, "oidc/provider/", name].concat())
@@ -62,11 +65,11 @@ impl OidcProviderRecord {
     }
 }
 
-/// A program.
+/// An OIDC client: an application that users log in to.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct OidcClientRecord {
     pub(crate) client_id: String,
-    /// Only of confidential ones.
+    /// `None` for a public client.
     pub(crate) client_secret: Option<Secret>,
     pub(crate) redirect_uris: Vec<String>,
     pub(crate) assignments: Vec<String>,
@@ -81,7 +84,7 @@ impl StoredRecord for OidcClientRecord {
     const WRAPPED: bool = true;
 }
 
-/// A client's name, by its id.
+/// A client's name, stored under its client ID.
 #[derive(Serialize, Deserialize)]
 pub(super) struct OidcClientNameRecord(pub(super) String);
 
@@ -90,12 +93,12 @@ impl StoredRecord for OidcClientNameRecord {
 }
 
 impl OidcClientRecord {
-    /// The one of this id.
+    /// Loads the client with this client ID.
     pub(crate) async fn load_by_id(
         store: &Transaction<'_>,
         id: &str,
     ) -> Result<Option<Self>, Failure> {
-        // Nobody else's names are looked up.
+        // `id` comes from the request, so only a well-formed one may become part of a storage path.
         if id.len() != CLIENT_ID_LEN || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
             return Ok(None);
         }
@@ -105,7 +108,7 @@ impl OidcClientRecord {
         }
     }
 
-    /// Whether somebody may log in there.
+    /// Whether one of the client's assignments includes the entity or one of its groups.
     pub(crate) async fn allows_entity(
         &self,
         store: &Transaction<'_>,
@@ -121,7 +124,7 @@ impl OidcClientRecord {
     }
 }
 
-/// Letters of a client id.
+/// The number of characters in a client ID.
 pub(super) const CLIENT_ID_LEN: usize = 32;
 
 /// Entities and groups that may log in to an OIDC client.
@@ -138,7 +141,7 @@ impl StoredRecord for OidcAssignment {
     const FOLDER: &str = "oidc-assignment";
 }
 
-/// There from the start: everybody.
+/// The name of the built-in assignment that includes every entity.
 pub(super) const ALLOW_ALL: &str = "allow_all";
 
 impl OidcAssignment {
@@ -179,5 +182,5 @@ impl StoredRecord for OidcScope {
     const FOLDER: &str = "oidc-scope";
 }
 
-/// What every request for a token has, and nobody can define.
+/// The scope that every authorization request must include. Operators cannot define it.
 pub(crate) const OPENID_SCOPE: &str = "openid";

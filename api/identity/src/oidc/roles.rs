@@ -61,12 +61,13 @@ pub(crate) struct WriteIdentityTokenRoleRequest {
     client_id: Option<String>,
 }
 
-/// Makes or changes one.
+/// Creates or updates an identity token role.
 pub(crate) async fn write_role(
     cx: Cx<'_>,
     params: WriteIdentityTokenRoleRequest,
 ) -> Result<(), Failure> {
-    let (store, now_ms) = (cx.store, cx.request.now_ms);
+    let store = cx.store;
+    let now_ms = cx.request.now_ms;
     let mut role = store
         .get::<IdentityTokenRole>(&params.name)
         .await?
@@ -80,6 +81,7 @@ pub(crate) async fn write_role(
     if role.key.is_empty() {
         return Err(Failure::bad_request("the key parameter is required"));
     }
+
     if let Some(text) = params.template {
         let decoded = BASE64_STANDARD.decode(&text).ok();
         let decoded = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
@@ -87,6 +89,7 @@ pub(crate) async fn write_role(
         template::validate(&role.template)?;
         template::require_level(&role.template, cx.store.feature_level())?;
     }
+
     let key = match role.key.as_str() {
         "" => None,
         name if !strongroom_kit::table::is_generic_name(name) => None,
@@ -99,9 +102,10 @@ pub(crate) async fn write_role(
         ));
     }
     if role.key == DEFAULT_NAME {
-        // Others can know it before it signs.
+        // Generate the signing keys now, so that verifiers can fetch them before the first token.
         key.rotate_if_due(store, DEFAULT_NAME, now_ms).await?;
     }
+
     if role.client_id.is_empty() {
         role.client_id = random::base62(26)?.to_string();
     }

@@ -1,6 +1,6 @@
 //! Keys that sign identity tokens, and the tokens themselves: RFC 7515 (compact form), 7517 and 7518.
 //!
-//! What a token is checked with is said by the key that it names, never by the token.
+//! A token is verified with the algorithm of the stored key that it names, never with the one in its header.
 
 use std::collections::BTreeMap;
 
@@ -40,10 +40,10 @@ pub(crate) enum OidcSigningAlgorithm {
     EdDsa,
 }
 
-/// What a kind of key signs with.
+/// The signature scheme of an [`OidcSigningAlgorithm`].
 pub(super) enum OidcSignatureScheme {
     Rsa(&'static dyn RsaEncoding),
-    /// And the curve's name.
+    /// The algorithm, and the curve's name in a JWK.
     Ecdsa(&'static EcdsaSigningAlgorithm, &'static str),
     Ed25519,
 }
@@ -60,38 +60,37 @@ impl OidcSigningAlgorithm {
     ];
 
     pub(super) fn scheme(self) -> (OidcSignatureScheme, &'static dyn VerificationAlgorithm) {
-        use signature as s;
         match self {
             Self::Rs256 => (
-                OidcSignatureScheme::Rsa(&s::RSA_PKCS1_SHA256),
-                &s::RSA_PKCS1_2048_8192_SHA256,
+                OidcSignatureScheme::Rsa(&signature::RSA_PKCS1_SHA256),
+                &signature::RSA_PKCS1_2048_8192_SHA256,
             ),
             Self::Rs384 => (
-                OidcSignatureScheme::Rsa(&s::RSA_PKCS1_SHA384),
-                &s::RSA_PKCS1_2048_8192_SHA384,
+                OidcSignatureScheme::Rsa(&signature::RSA_PKCS1_SHA384),
+                &signature::RSA_PKCS1_2048_8192_SHA384,
             ),
             Self::Rs512 => (
-                OidcSignatureScheme::Rsa(&s::RSA_PKCS1_SHA512),
-                &s::RSA_PKCS1_2048_8192_SHA512,
+                OidcSignatureScheme::Rsa(&signature::RSA_PKCS1_SHA512),
+                &signature::RSA_PKCS1_2048_8192_SHA512,
             ),
             Self::Es256 => (
-                OidcSignatureScheme::Ecdsa(&s::ECDSA_P256_SHA256_FIXED_SIGNING, "P-256"),
-                &s::ECDSA_P256_SHA256_FIXED,
+                OidcSignatureScheme::Ecdsa(&signature::ECDSA_P256_SHA256_FIXED_SIGNING, "P-256"),
+                &signature::ECDSA_P256_SHA256_FIXED,
             ),
             Self::Es384 => (
-                OidcSignatureScheme::Ecdsa(&s::ECDSA_P384_SHA384_FIXED_SIGNING, "P-384"),
-                &s::ECDSA_P384_SHA384_FIXED,
+                OidcSignatureScheme::Ecdsa(&signature::ECDSA_P384_SHA384_FIXED_SIGNING, "P-384"),
+                &signature::ECDSA_P384_SHA384_FIXED,
             ),
             Self::Es512 => (
-                OidcSignatureScheme::Ecdsa(&s::ECDSA_P521_SHA512_FIXED_SIGNING, "P-521"),
-                &s::ECDSA_P521_SHA512_FIXED,
+                OidcSignatureScheme::Ecdsa(&signature::ECDSA_P521_SHA512_FIXED_SIGNING, "P-521"),
+                &signature::ECDSA_P521_SHA512_FIXED,
             ),
-            Self::EdDsa => (OidcSignatureScheme::Ed25519, &s::ED25519),
+            Self::EdDsa => (OidcSignatureScheme::Ed25519, &signature::ED25519),
         }
     }
 }
 
-/// What signs.
+/// A private key that signs tokens.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct OidcPrivateKey {
     /// The `kid` of tokens.
@@ -101,15 +100,15 @@ pub(crate) struct OidcPrivateKey {
     pub(super) key: Secret,
 }
 
-/// What anybody can check tokens with. By its id.
+/// A public key that verifies tokens, stored under its ID.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct OidcPublicKey {
     pub(super) algorithm: OidcSigningAlgorithm,
-    /// In base64: what aws-lc-rs takes.
+    /// The key in the form that aws-lc-rs verifies with, in base64.
     pub(super) key: String,
-    /// The same for others: RFC 7517.
+    /// The same key as it is published: a JSON Web Key (RFC 7517).
     pub(crate) jwk: BTreeMap<String, String>,
-    /// Milliseconds since the Unix epoch: tokens that it has signed are not valid any more. Nothing while it signs.
+    /// When a retired key stops being published and verifying tokens, in milliseconds since the Unix epoch. `None` until it is retired.
     pub(crate) until: Option<u64>,
 }
 
@@ -127,7 +126,7 @@ fn encode_base64_url(bytes: impl AsRef<[u8]>) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// A new key. RSA takes some tenths of a second.
+/// Generates a signing key. RSA takes some tenths of a second, so it runs off the async runtime.
 pub(crate) async fn generate_key_pair(
     algorithm: OidcSigningAlgorithm,
 ) -> Result<(OidcPrivateKey, OidcPublicKey), Failure> {
@@ -164,7 +163,7 @@ pub(super) fn generate_key_pair_inline(
             let pair = EcdsaKeyPair::generate(scheme).map_err(crypto_failure)?;
             private = Zeroizing::new(pair.to_pkcs8v1().map_err(crypto_failure)?.as_ref().to_vec());
             let public = pair.public_key().as_ref().to_vec();
-            // A byte that says that both coordinates follow.
+            // Skip the byte that marks an uncompressed point.
             let point = public.get(1..).unwrap_or_default();
             let (x, y) = point.split_at(point.len() / 2);
             let fields = vec![
@@ -187,6 +186,7 @@ pub(super) fn generate_key_pair_inline(
             (public, fields)
         }
     };
+
     let id = random::uuid()?;
     let name = serde_json::to_value(algorithm).map_err(crypto_failure)?;
     let mut jwk: BTreeMap<_, _> = fields
@@ -199,6 +199,7 @@ pub(super) fn generate_key_pair_inline(
         "alg".to_owned(),
         name.as_str().unwrap_or_default().to_owned(),
     );
+
     let private = OidcPrivateKey {
         id,
         algorithm,
@@ -220,7 +221,7 @@ struct OidcJwsHeader {
 }
 
 impl OidcPrivateKey {
-    /// The first half of the hash of `text` by which this key signs, as tokens name others that came with them.
+    /// The left half of the hash of `text`, with this key's hash function: the value of an ID token's `at_hash` or `c_hash` claim.
     pub(crate) fn half_hash(&self, text: &str) -> String {
         let algorithm = match self.algorithm {
             OidcSigningAlgorithm::Rs256 | OidcSigningAlgorithm::Es256 => &digest::SHA256,
@@ -234,7 +235,7 @@ impl OidcPrivateKey {
         encode_base64_url(hash.as_ref().get(..half).unwrap_or_default())
     }
 
-    /// A token that says `claims`.
+    /// Returns a signed JWT with these claims.
     pub(crate) async fn sign(&self, claims: &(impl Serialize + Sync)) -> Result<Secret, Failure> {
         let header = OidcJwsHeader {
             alg: self.algorithm,
@@ -243,6 +244,7 @@ impl OidcPrivateKey {
         let header = serde_json::to_vec(&header).map_err(crypto_failure)?;
         let claims = serde_json::to_vec(claims).map_err(crypto_failure)?;
         let signing_input = [&encode_base64_url(header), ".", &encode_base64_url(claims)].concat();
+
         let key = BASE64_URL_SAFE_NO_PAD.decode(self.key.reveal());
         let key = Zeroizing::new(key.map_err(crypto_failure)?);
         let algorithm = self.algorithm;
@@ -258,7 +260,7 @@ impl OidcPrivateKey {
 }
 
 impl OidcSigningAlgorithm {
-    /// `text` followed by its signature. `key` is PKCS#8.
+    /// Appends the signature to `signing_input`, which completes the JWT. `key` is PKCS#8.
     fn append_signature(self, key: &[u8], signing_input: String) -> Result<Secret, Failure> {
         let random = SystemRandom::new();
         let signature = match self.scheme().0 {
@@ -281,6 +283,7 @@ impl OidcSigningAlgorithm {
                 pair.sign(signing_input.as_bytes()).as_ref().to_vec()
             }
         };
+
         Ok(
             [signing_input, ".".to_owned(), encode_base64_url(signature)]
                 .concat()
@@ -289,9 +292,9 @@ impl OidcSigningAlgorithm {
     }
 }
 
-/// A token that was not checked yet.
+/// A parsed token whose signature has not been verified yet.
 pub(crate) struct UnverifiedOidcToken<'t> {
-    /// Names the key that is said to have signed it.
+    /// The `kid` header: the ID of the key that supposedly signed the token.
     pub(crate) key_id: String,
     signing_input: &'t str,
     claims: &'t str,
@@ -299,7 +302,7 @@ pub(crate) struct UnverifiedOidcToken<'t> {
 }
 
 impl<'t> UnverifiedOidcToken<'t> {
-    /// `None` if it is no token.
+    /// Returns `None` if `token` is not a JWT in compact form.
     pub(crate) fn parse(token: &'t str) -> Option<Self> {
         let (signing_input, signature) = token.rsplit_once('.')?;
         let (header, claims) = signing_input.split_once('.')?;
@@ -312,7 +315,7 @@ impl<'t> UnverifiedOidcToken<'t> {
         })
     }
 
-    /// What it says, if `key` has signed it.
+    /// Returns the claims if the signature verifies with `key`.
     pub(crate) fn claims<T: DeserializeOwned>(&self, key: &OidcPublicKey) -> Option<T> {
         let public = BASE64_URL_SAFE_NO_PAD.decode(&key.key).ok()?;
         let public = UnparsedPublicKey::new(key.algorithm.scheme().1, public);

@@ -16,7 +16,7 @@ type SuccessorKeyCell = OnceCell<(OidcPrivateKey, OidcPublicKey)>;
 /// How long a new key is kept for requests that arrive before the rotation is committed.
 const RETENTION: Duration = Duration::from_secs(2);
 
-/// By the ID of the preceding key, which is a random UUID.
+/// Keyed by the ID of the preceding key, which is a random UUID.
 static CELLS: Mutex<BTreeMap<String, Weak<SuccessorKeyCell>>> = Mutex::new(BTreeMap::new());
 
 fn cell_for(predecessor_id: &str) -> Arc<SuccessorKeyCell> {
@@ -28,7 +28,7 @@ fn cell_for(predecessor_id: &str) -> Arc<SuccessorKeyCell> {
     cell
 }
 
-/// The key that follows the one with this `id`.
+/// Returns the key that follows the key `predecessor_id`. Only the first of concurrent callers generates it.
 pub(super) async fn get_or_generate(
     predecessor_id: &str,
     algorithm: OidcSigningAlgorithm,

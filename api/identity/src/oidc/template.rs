@@ -1,12 +1,11 @@
-//! What a role's tokens say besides the usual: a JSON object with places (`{{identity.entity.name}}`) for what is known of an entity.
-//! Values go in as JSON, so that no name or metadata of an entity, alias or group can change the other claims.
+//! Claims templates of roles and scopes: JSON objects with placeholders for an entity's attributes, such as `{{identity.entity.name}}`. Values are inserted as JSON, so that no name or metadata of an entity, alias or group can change the other claims.
 
 use serde_json::{Map, Value, json};
 use strongroom_kit::{Failure, duration, fields::StringMap};
 
 use crate::{AliasAttributes, ResolvedIdentity};
 
-/// What only the server says.
+/// The claims that only the server sets.
 const RESERVED_CLAIMS: [&str; 10] = [
     "iat",
     "aud",
@@ -20,7 +19,7 @@ const RESERVED_CLAIMS: [&str; 10] = [
     "c_hash",
 ];
 
-/// Finds what cannot be.
+/// Rejects a template that cannot be rendered or that sets a reserved claim.
 pub(crate) fn validate(template: &str) -> Result<(), Failure> {
     let claims = render(template, &ResolvedIdentity::default(), 0)?;
     match claims
@@ -35,7 +34,7 @@ pub(crate) fn validate(template: &str) -> Result<(), Failure> {
     }
 }
 
-/// Rejects a time offset that version 0.1.0 cannot parse, in a cluster at feature level `active`.
+/// Rejects a time offset that version 0.1.0 cannot parse, unless `feature_level` allows it.
 pub(crate) fn require_level(template: &str, feature_level: u32) -> Result<(), Failure> {
     let placeholders = template
         .split("{{")
@@ -51,14 +50,14 @@ pub(crate) fn require_level(template: &str, feature_level: u32) -> Result<(), Fa
         .try_for_each(|(_, offset)| duration::require_level("a time offset", offset, feature_level))
 }
 
-/// What the template says of `who`. `now` is in seconds.
+/// Renders the template's claims for `identity`. `now` is in seconds.
 pub(crate) fn render_claims(
     template: &str,
     identity: &ResolvedIdentity,
     now: u64,
 ) -> Result<Map<String, Value>, Failure> {
     let mut claims = render(template, identity, now)?;
-    // `check` cannot see a claim whose name comes from the entity's data.
+    // `validate` cannot see a claim whose name comes from the entity's data.
     claims.retain(|name, _| !RESERVED_CLAIMS.contains(&name.as_str()));
     Ok(claims)
 }
@@ -101,6 +100,7 @@ fn placeholder_value(placeholder: &str, identity: &ResolvedIdentity, now: u64) -
         };
         return Some(time.into());
     }
+
     let entity = &identity.entity;
     match placeholder.strip_prefix("identity.entity.")? {
         "id" => Some(json!(entity.id)),
@@ -136,7 +136,7 @@ fn placeholder_value(placeholder: &str, identity: &ResolvedIdentity, now: u64) -
     }
 }
 
-/// All of it, or one value (`metadata.team`): empty if there is none.
+/// The whole metadata map, or one value of it (`metadata.team`). A missing value is an empty string.
 fn metadata_value(placeholder: &str, name: &str, entries: &StringMap) -> Option<Value> {
     match placeholder.strip_prefix(name)? {
         "" => Some(json!(entries)),

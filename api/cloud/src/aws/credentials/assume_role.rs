@@ -12,10 +12,10 @@ use crate::{
 };
 
 impl AwsCredentials {
-    /// Credentials of the role `arn` for 15 minutes, from STS in `region`. `now` is Unix time in seconds.
+    /// Requests credentials for the role `arn`, valid for 15 minutes, from STS in `region`. `now` is Unix time in seconds.
     ///
     /// # Errors
-    /// STS refuses, or has an outage.
+    /// STS rejects the request or is unavailable.
     pub async fn assume_role(
         &self,
         arn: &str,
@@ -23,9 +23,10 @@ impl AwsCredentials {
         environment: Environment<'_>,
         now: u64,
     ) -> Result<Self, CredentialsError> {
-        let url = environment("AWS_ENDPOINT_URL_STS").or_else(|| environment("AWS_ENDPOINT_URL"));
-        let url = url.map_or_else(|| partition::endpoint("sts", region), Ok);
-        let url = url.map_err(Misconfigured)?;
+        let url = environment("AWS_ENDPOINT_URL_STS")
+            .or_else(|| environment("AWS_ENDPOINT_URL"))
+            .map_or_else(|| partition::endpoint("sts", region), Ok)
+            .map_err(Misconfigured)?;
         let session_name = environment("AWS_ROLE_SESSION_NAME");
         let form = Serializer::new(String::new())
             .append_pair("Action", "AssumeRole")
@@ -37,6 +38,7 @@ impl AwsCredentials {
                 session_name.as_deref().unwrap_or("strongroom"),
             )
             .finish();
+
         let with_context = |reason: String| format!("AssumeRole failed: {reason}");
         let signer = self.signer(region, "sts");
         let response = signer.post(&url, form, now, xml::MAX_RESPONSE_BYTES).await;
@@ -45,6 +47,7 @@ impl AwsCredentials {
             return Self::from_sts(&response.body, "AssumeRole")
                 .map_err(|reason| Unavailable(with_context(reason)));
         }
+
         let reason = with_context(xml::describe_error(&response));
         Err(if is_transient(&response) {
             Unavailable(reason)

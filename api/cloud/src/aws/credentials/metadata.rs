@@ -20,7 +20,7 @@ const IMDS_URL_V4: &str = "http://169.254.169.254";
 const IMDS_URL_V6: &str = "http://[fd00:ec2::254]";
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
-/// `None`: this is not such a container.
+/// The URL of the container credentials endpoint, or `None` if the environment names none.
 pub(super) fn container_url(environment: Environment<'_>) -> Result<Option<Url>, CredentialsError> {
     let relative = environment("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
         .map(|path| format!("http://{ECS_HOST}{path}"));
@@ -32,7 +32,8 @@ pub(super) fn container_url(environment: Environment<'_>) -> Result<Option<Url>,
             || is_loopback(url)
             || CONTAINER_HOSTS.contains(&url.host_str().unwrap_or_default())
     };
-    let reason = "the container credentials URI must use HTTPS, a loopback address, or the address of ECS or EKS";
+    let reason = "the container credentials URI must use HTTPS, a loopback address, or the address \
+        of ECS or EKS";
     let url = Url::parse(&url).ok().filter(is_safe);
     url.map(Some)
         .ok_or_else(|| Misconfigured(reason.to_owned()))
@@ -61,7 +62,8 @@ pub(super) async fn instance_credentials(
     const ROLES: &str = "iam/security-credentials/";
     let no_credentials = |error| match error {
         Misconfigured(reason) => Misconfigured(format!(
-            "no AWS credentials in the environment, a profile, a web identity or a container; {reason}"
+            "no AWS credentials in the environment, a profile, a web identity or a container; \
+             {reason}"
         )),
         Unavailable(_) => error,
     };
@@ -82,7 +84,7 @@ pub async fn instance_region(environment: Environment<'_>) -> Result<String, Cre
     Ok(session.get("placement/region").await?.to_string())
 }
 
-/// With the instance metadata service.
+/// An IMDSv2 session with the instance metadata service.
 struct ImdsSession {
     base: String,
     token: Zeroizing<String>,
@@ -98,6 +100,7 @@ impl ImdsSession {
                 "instance metadata is disabled by AWS_EC2_METADATA_DISABLED".to_owned(),
             ));
         }
+
         let default = if variable_equals("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE", "IPv6") {
             IMDS_URL_V6
         } else {
@@ -105,7 +108,9 @@ impl ImdsSession {
         };
         let base = environment("AWS_EC2_METADATA_SERVICE_ENDPOINT");
         let base = base.as_deref().unwrap_or(default).trim_end_matches('/');
-        let (url, trust) = (format!("{base}/latest/api/token"), ServerTrust::default());
+        let url = format!("{base}/latest/api/token");
+        let trust = ServerTrust::default();
+
         // Outside EC2 every attempt waits for the connection timeout.
         let retry = Retry {
             max_retries: 1,
@@ -121,6 +126,7 @@ impl ImdsSession {
             .with_retry(retry)
             .send()
             .await;
+
         let unreachable =
             |error| Misconfigured(format!("instance metadata is unreachable: {error}"));
         Ok(Self {
@@ -130,10 +136,8 @@ impl ImdsSession {
     }
 
     async fn get(&self, path: &str) -> Result<Zeroizing<String>, CredentialsError> {
-        let (url, trust) = (
-            format!("{}/latest/meta-data/{path}", self.base),
-            ServerTrust::default(),
-        );
+        let url = format!("{}/latest/meta-data/{path}", self.base);
+        let trust = ServerTrust::default();
         let request = OutboundRequest::get(&url, &trust)
             .header("accept", "*/*")
             .header("x-aws-ec2-metadata-token", &self.token);

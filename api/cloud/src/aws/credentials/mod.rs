@@ -1,11 +1,10 @@
 //! Finds the AWS credentials of the machine, for `auth/aws`, `auto_join` and the `awskms` seal.
 //!
-//! Sources, in order: environment variables, profile files, web identity, container credentials, IMDSv2. Callers with a configured key do
-//! not come here.
+//! Sources, in order: environment variables, profile files, web identity, container credentials, IMDSv2. Callers with a configured key do not use these sources.
 //!
 //! Invariants
-//! - Only the environment of the process names files and endpoints. Nothing that a mount stores does.
-//! - A source that is configured and fails is an error: the next one would be another identity.
+//! - Files and endpoints come only from the environment of the process, never from a mount's settings.
+//! - If a configured source fails, that is an error: the next source would be a different identity.
 //! - Nothing is cached: token files are replaced while the server runs.
 //! - No error holds a key or a token.
 
@@ -30,16 +29,16 @@ use super::{sigv4::SigV4Signer, xml};
 pub use crate::compat::aws_credentials::*;
 pub use crate::source::{CredentialsError, Environment};
 
-/// Of a profile or token file, in bytes.
+/// The size limit of a profile or token file.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// An access key, under the names of the metadata services.
+/// An access key. The serialized field names are those of the metadata services.
 #[derive(Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct AwsCredentials {
-    /// Names the key.
+    /// The public ID of the key.
     pub access_key_id: String,
-    /// The key.
+    /// The secret that signs requests.
     pub secret_access_key: Secret,
     /// The session token of a temporary key.
     pub token: Option<Secret>,
@@ -85,9 +84,10 @@ impl AwsCredentials {
         })
     }
 
-    /// The temporary key in STS's response to `action`.
+    /// Parses the temporary key in STS's response to `action`.
     pub fn from_sts(response: &[u8], action: &str) -> Result<Self, String> {
-        let (root, result) = (format!("{action}Response"), format!("{action}Result"));
+        let root = format!("{action}Response");
+        let result = format!("{action}Result");
         let field = |name: &str| {
             xml::text(response, &[&root, &result, "Credentials", name])
                 .ok_or_else(|| format!("the response has no {name}"))
@@ -99,7 +99,7 @@ impl AwsCredentials {
         })
     }
 
-    /// Signs requests to `service` in `region`.
+    /// Returns a signer for requests to `service` in `region`.
     #[must_use]
     pub fn signer<'a>(&'a self, region: &'a str, service: &'a str) -> SigV4Signer<'a> {
         let token = self.token.as_ref().map(Secret::reveal);

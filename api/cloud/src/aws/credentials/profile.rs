@@ -43,7 +43,7 @@ async fn load_profile(environment: Environment<'_>) -> (String, Option<BTreeMap<
     (name.to_owned(), profile)
 }
 
-/// `None`: the profile has no credentials, or there is no default profile.
+/// Loads the credentials of the selected profile. Returns `None` if it has none, or if it is the default profile and does not exist.
 pub(super) async fn load_credentials(
     environment: Environment<'_>,
 ) -> Result<Option<AwsCredentials>, CredentialsError> {
@@ -57,6 +57,7 @@ pub(super) async fn load_credentials(
             Err(error("not found in any readable profile file"))
         };
     };
+
     let setting = |key: &str| profile.get(key).map(|value| value.reveal().to_owned());
     if let (Some(arn), Some(token_file)) = (setting("role_arn"), setting("web_identity_token_file"))
     {
@@ -68,6 +69,7 @@ pub(super) async fn load_credentials(
         };
         return role.assume(environment).await.map(Some);
     }
+
     if let Some(key) = UNSUPPORTED_SETTINGS
         .into_iter()
         .find(|key| profile.contains_key(*key))
@@ -76,6 +78,7 @@ pub(super) async fn load_credentials(
             "{key} is not supported; use an access key or web_identity_token_file"
         )));
     }
+
     match (
         setting("aws_access_key_id"),
         profile.get("aws_secret_access_key"),
@@ -118,7 +121,7 @@ fn add_section(text: &str, name: &str, profile: &mut Option<BTreeMap<String, Sec
     }
 }
 
-/// A comment starts a line or follows white space.
+/// Strips a comment, which starts at the beginning of a line or after white space.
 fn without_comment(line: &str) -> &str {
     let mut before = line
         .match_indices(['#', ';'])

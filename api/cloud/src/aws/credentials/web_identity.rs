@@ -18,7 +18,7 @@ pub(super) struct WebIdentityRole {
     pub(super) arn: String,
     pub(super) token_file: String,
     pub(super) session_name: Option<String>,
-    /// Of the profile.
+    /// The profile's `region`, if the role comes from a profile.
     pub(super) region: Option<String>,
 }
 
@@ -76,6 +76,7 @@ impl WebIdentityRole {
             )
             .append_pair("WebIdentityToken", &token)
             .finish();
+
         let trust = ServerTrust::default();
         let request = OutboundRequest::post(&url, &trust, FORM, form.into_bytes().into())
             .header("accept", "text/xml")
@@ -85,6 +86,7 @@ impl WebIdentityRole {
         let response = request.send().await;
         let response = response
             .map_err(|error| CredentialsError::Unavailable(with_context(error.to_string())))?;
+
         if response.status != 200 {
             let reason = with_context(xml::describe_error(&response));
             return Err(if is_transient(&response) {

@@ -41,6 +41,7 @@ fn parse_host(before: &str, after: &str) -> Option<String> {
         let is_account = keywords.any(|candidate| candidate.eq_ignore_ascii_case(keyword));
         return is_account.then(|| "%".to_owned());
     };
+
     if quote.len() > 1 {
         return Some(host.strip_prefix(quote)?.split_once(quote)?.0.to_owned());
     }

@@ -18,7 +18,7 @@ use crate::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// What a new connection begins with: a statement that others hold up ends before the server has given up waiting.
+/// Runs first in every session, so that a statement that waits for a lock fails before the call times out.
 const SESSION_INIT_SQL: &str = "SET SESSION lock_wait_timeout = 20";
 /// The user or password is wrong.
 const ER_ACCESS_DENIED: u16 = 1045;
@@ -26,7 +26,7 @@ const ER_ACCESS_DENIED: u16 = 1045;
 /// global variable, a wrong value or type, a read-only variable, an unknown collation or time zone.
 const INVALID_SETTING_CODES: [u16; 10] =
     [1054, 1064, 1115, 1193, 1229, 1231, 1232, 1238, 1273, 1298];
-/// The driver wants a root even where it verifies nothing. This one's key was never kept.
+/// `mysql_async` requires a root certificate even if it verifies nothing. The private key of this one was discarded.
 const PLACEHOLDER_ROOT_CERTIFICATE: &[u8] = b"-----BEGIN CERTIFICATE-----
 MIIBIzCB1qADAgECAgEBMAUGAytlcDARMQ8wDQYDVQQDDAZub2JvZHkwHhcNMjYx
 MjI1MTkwNTQ5WhcNMjYxMjI2MTkwNTQ5WjARMQ8wDQYDVQQDDAZub2JvZHkwKjAF
@@ -38,8 +38,17 @@ Jj+j54ICAw==
 -----END CERTIFICATE-----
 ";
 
+/// How a new session treats a setting of `connection_url` that the server does not have.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum InvalidSettings {
+    /// Connecting fails.
+    Reject,
+    /// The setting is skipped: version 0.1.0 stored any setting, and its leases must still be revoked.
+    Skip,
+}
+
 pub(super) struct MySqlConnector {
-    /// The same but for the password, which is perhaps the first.
+    /// The options for each candidate password, in the order in which they are tried. They differ only in the password.
     options_per_password: Vec<Opts>,
     /// Whether a server without TLS is accepted.
     allows_plaintext: bool,
@@ -60,20 +69,24 @@ impl MySqlConnector {
         if url.is_empty() {
             return Err(Failure::bad_request("connection_url cannot be empty"));
         }
-        // Parsed before anything is inserted: a password may have any characters.
+        // The placeholders are filled in after parsing, because a password may contain any character.
         let dsn = Dsn::parse(url)?;
         if dsn.socket.is_some() && !may_use_host {
             return Err(root_namespace_only());
         }
+
         let ca = PemSetting::from_field("tls_ca", connection.tls_ca.as_deref());
         let client_pem = connection.tls_certificate_key.as_ref().map(Secret::reveal);
         let client_pem = PemSetting::from_field("tls_certificate_key", client_pem);
         let has_certificates = ca.is_some() || client_pem.is_some();
         let skips_verification = connection.tls_skip_verify == Some(true)
             || matches!(dsn.tls, TlsMode::SkipVerify | TlsMode::Preferred);
-        let tls = (has_certificates || dsn.tls != TlsMode::Off)
-            .then(|| ssl_options(connection, ca, client_pem, skips_verification))
-            .transpose()?;
+        let tls = if has_certificates || dsn.tls != TlsMode::Off {
+            Some(ssl_options(connection, ca, client_pem, skips_verification)?)
+        } else {
+            None
+        };
+
         let passwords = connection.candidate_passwords();
         let options = passwords.iter().map(|password| {
             let username = connection.username.as_deref().unwrap_or_default();
@@ -93,6 +106,7 @@ impl MySqlConnector {
                 .ssl_opts(tls.clone());
             Opts::from(options)
         });
+
         Ok(Self {
             options_per_password: options.collect(),
             allows_plaintext: !has_certificates
@@ -105,7 +119,7 @@ impl MySqlConnector {
         })
     }
 
-    /// See [`Server::validate_config`](crate::server::Server::validate_config).
+    /// See [`DatabaseDriver::validate_config`](crate::server::DatabaseDriver::validate_config).
     pub(super) fn validate_config(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
         if let Some(name) = self.unsupported_parameter {
             return Err(Failure::BadRequest(format!(
@@ -117,15 +131,18 @@ impl MySqlConnector {
             self.needs_vault_settings,
             feature_level,
         )?;
-        let warning = "tls_ca is not used: tls_skip_verify, or tls in connection_url, turns verification off.";
+        let warning = "tls_ca is not used: tls_skip_verify, or tls in connection_url, turns \
+            verification off.";
         Ok(Vec::from_iter(self.ignores_ca.then(|| warning.to_owned())))
     }
 
-    /// Unless `is_strict`, a setting that the server does not have is skipped: version 0.1.0 stored any, and its leases must be revoked.
-    pub(super) async fn connect(&self, is_strict: bool) -> Result<Conn, Failure> {
+    /// Opens a session with the first candidate password that the server accepts.
+    pub(super) async fn connect(&self, invalid_settings: InvalidSettings) -> Result<Conn, Failure> {
         let mut last_error = "no password".to_owned();
         for options in &self.options_per_password {
-            match tokio::time::timeout(self.timeout, self.open_session(options, is_strict)).await {
+            match tokio::time::timeout(self.timeout, self.open_session(options, invalid_settings))
+                .await
+            {
                 Ok(Ok(conn)) => return Ok(conn),
                 Ok(Err(error)) => {
                     last_error = error_message(&error);
@@ -144,13 +161,18 @@ impl MySqlConnector {
         )))
     }
 
-    async fn open_session(&self, options: &Opts, is_strict: bool) -> Result<Conn, Error> {
+    async fn open_session(
+        &self,
+        options: &Opts,
+        invalid_settings: InvalidSettings,
+    ) -> Result<Conn, Error> {
         let mut conn = match Conn::new(options.clone()).await {
             Err(Error::Driver(DriverError::NoClientSslFlagFromServer)) if self.allows_plaintext => {
                 Conn::new(OptsBuilder::from_opts(options.clone()).ssl_opts(None)).await?
             }
             conn => conn?,
         };
+
         for alternatives in &self.session_statements {
             let mut outcome = Ok(());
             for statement in alternatives {
@@ -159,8 +181,12 @@ impl MySqlConnector {
                     break;
                 }
             }
+
             match outcome.as_ref().err().and_then(error_code) {
-                Some(code) if !is_strict && INVALID_SETTING_CODES.contains(&code) => {
+                Some(code)
+                    if invalid_settings == InvalidSettings::Skip
+                        && INVALID_SETTING_CODES.contains(&code) =>
+                {
                     tracing::warn!(
                         code,
                         "MySQL rejected a parameter of connection_url; ignoring it"
@@ -191,6 +217,7 @@ fn session_statements(dsn: &Dsn) -> Vec<Vec<String>> {
                 .map(|name| format!("SET collation_connection = {name}")),
         );
     }
+
     let variables = dsn
         .variables
         .iter()
@@ -218,6 +245,7 @@ fn ssl_options(
             .map(|certificate| certificate.to_vec())
             .collect(),
     };
+
     let server_name = connection.tls_server_name.clone();
     Ok(SslOpts::default()
         .with_disable_built_in_roots(true)
@@ -259,7 +287,7 @@ pub(super) fn error_code(error: &Error) -> Option<u16> {
     Some(server_error.code)
 }
 
-/// What the database says, as other programs show it.
+/// Formats an error as other MySQL clients do.
 pub(super) fn error_message(error: &Error) -> String {
     if let Error::Server(server_error) = error {
         return format!(

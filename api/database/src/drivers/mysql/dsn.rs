@@ -9,8 +9,9 @@ use zeroize::Zeroizing;
 /// Options of Go's driver that have no effect on the statements that run here.
 #[rustfmt::skip]
 const IGNORED_PARAMETERS: [&str; 17] = [
-    "allowAllFiles", "allowOldPasswords", "checkConnLiveness", "clientFoundRows", "columnsWithAlias", "compress", "connectionAttributes",
-    "interpolateParams", "loc", "maxAllowedPacket", "multiStatements", "parseTime", "readTimeout", "rejectReadOnly", "strict",
+    "allowAllFiles", "allowOldPasswords", "checkConnLiveness", "clientFoundRows",
+    "columnsWithAlias", "compress", "connectionAttributes", "interpolateParams", "loc",
+    "maxAllowedPacket", "multiStatements", "parseTime", "readTimeout", "rejectReadOnly", "strict",
     "timeTruncate", "writeTimeout",
 ];
 
@@ -36,14 +37,14 @@ pub(super) struct Dsn {
     pub(super) allows_plaintext: bool,
     pub(super) allows_cleartext_passwords: bool,
     pub(super) timeout: Option<Duration>,
-    /// The first that the server has is used.
+    /// Alternative character sets. The first that the server supports is used.
     pub(super) charsets: Vec<String>,
     pub(super) collation: Option<String>,
     /// Every other parameter is a session variable, and its value is SQL.
     pub(super) variables: Vec<(String, String)>,
-    /// A restriction that cannot be enforced.
+    /// A parameter that requests a restriction which cannot be enforced.
     pub(super) unsupported_parameter: Option<&'static str>,
-    /// It has a value that version 0.1.0 rejects.
+    /// Whether a parameter has a value that version 0.1.0 rejects.
     pub(super) needs_vault_settings: bool,
 }
 
@@ -68,6 +69,7 @@ impl Dsn {
             ),
             None => (address, ""),
         };
+
         let mut dsn = Self {
             user: user.to_owned(),
             password: Zeroizing::new(password.to_owned()),
@@ -90,6 +92,7 @@ impl Dsn {
             }
             _ => return Err(malformed_dsn()),
         }
+
         for (name, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
             dsn.set_parameter(name, unescape(&value.replace('+', " ")))?;
         }

@@ -19,7 +19,7 @@ pub(super) async fn query_column(
     Ok(values)
 }
 
-/// What the database says, as other programs show it.
+/// Formats an error as other PostgreSQL clients do.
 pub(super) fn error_message(error: &tokio_postgres::Error) -> String {
     match error.as_db_error() {
         Some(db_error) => format!(
@@ -38,7 +38,7 @@ pub(super) fn error_message(error: &tokio_postgres::Error) -> String {
 pub(super) fn to_failure(error: tokio_postgres::Error) -> Failure {
     let reason = format!("failed to execute query: {}", error_message(&error));
     let is_unavailable = match error.code() {
-        // It shuts down, starts, or takes nobody else.
+        // The server is shutting down or starting (57P), or lacks resources such as connections (53).
         Some(code) => code.code().starts_with("57P") || code.code().starts_with("53"),
         None => true,
     };

@@ -26,31 +26,34 @@ use crate::{
     server::{root_namespace_only, unavailable},
 };
 
-/// The longest that one host may take.
+/// The time limit for connecting to one host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Session settings unless the connection string has them: a statement ends before its request times out.
+/// Applied unless the connection string sets them, so that a statement fails before its request times out.
 const DEFAULT_SESSION_TIMEOUTS: [(&str, &str); 2] =
     [("statement_timeout", "25s"), ("lock_timeout", "20s")];
 /// Parameters that the driver implements.
 #[rustfmt::skip]
 const DRIVER_PARAMETERS: [&str; 12] = [
-    "user", "dbname", "options", "application_name", "sslnegotiation", "channel_binding", "connect_timeout", "tcp_user_timeout",
-    "keepalives", "keepalives_idle", "keepalives_interval", "keepalives_retries",
+    "user", "dbname", "options", "application_name", "sslnegotiation", "channel_binding",
+    "connect_timeout", "tcp_user_timeout", "keepalives", "keepalives_idle", "keepalives_interval",
+    "keepalives_retries",
 ];
 /// Parameters of Vault's driver and of libpq that have no effect here: statements are never prepared, and always UTF-8.
 #[rustfmt::skip]
 const IGNORED_PARAMETERS: [&str; 9] = [
-    "default_query_exec_mode", "statement_cache_capacity", "description_cache_capacity", "statement_cache_mode", "prefer_simple_protocol",
-    "client_encoding", "krbsrvname", "krbspn", "fallback_application_name",
+    "default_query_exec_mode", "statement_cache_capacity", "description_cache_capacity",
+    "statement_cache_mode", "prefer_simple_protocol", "client_encoding", "krbsrvname", "krbspn",
+    "fallback_application_name",
 ];
-/// Parameters that would restrict the connection or read a file.
+/// Parameters that would restrict the connection or read a file. They are rejected, not ignored.
 #[rustfmt::skip]
 const UNSUPPORTED_PARAMETERS: [&str; 12] = [
-    "passfile", "service", "servicefile", "sslcrl", "sslcrldir", "sslcertmode", "requiressl", "requirepeer", "require_auth", "gssencmode",
-    "ssl_min_protocol_version", "ssl_max_protocol_version",
+    "passfile", "service", "servicefile", "sslcrl", "sslcrldir", "sslcertmode", "requiressl",
+    "requirepeer", "require_auth", "gssencmode", "ssl_min_protocol_version",
+    "ssl_max_protocol_version",
 ];
 
-/// `target_session_attrs`.
+/// The kind of server that `target_session_attrs` selects.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TargetSessionAttrs {
     Any,
@@ -89,17 +92,24 @@ impl TargetSessionAttrs {
     }
 }
 
+/// An open session with one host.
+struct HostSession {
+    client: Client,
+    /// Whether the server matches `target_session_attrs`.
+    matches_target: bool,
+}
+
 pub(super) struct PostgresqlConnector {
-    /// One for each host, without the password.
+    /// The configuration for each host, without the password.
     hosts: Vec<Config>,
-    /// In the order in which they are tried; `None`: the connection string has none.
+    /// The candidate passwords, in the order in which they are tried. `None` if the connection string has no password.
     passwords: Vec<Option<Secret>>,
     ssl: PostgresqlTls,
     target: TargetSessionAttrs,
     shuffles_hosts: bool,
     /// The first statements of every session.
     setup_sql: String,
-    /// The connection string has a parameter that version 0.1.0 rejects.
+    /// Whether the connection string has a parameter that version 0.1.0 rejects.
     needs_vault_settings: bool,
 }
 
@@ -112,11 +122,13 @@ impl PostgresqlConnector {
         if url.is_empty() {
             return Err(Failure::bad_request("connection_url cannot be empty"));
         }
+
         let mut parameters = ConnectionStringParameters::parse(url)?;
         let is_escaped = parameters.is_url && connection.disable_escaping == Some(true);
         let username = connection.username.as_deref().unwrap_or_default();
         parameters.insert_username(&decode_if_escaped(username, is_escaped));
         let passwords = candidate_passwords(&mut parameters, connection, is_escaped);
+
         let database = parameters.take("database");
         let mut base = driver_config(&mut parameters)?;
         if let Some(database) = &database {
@@ -126,6 +138,7 @@ impl PostgresqlConnector {
         let ssl = PostgresqlTls::take_from(&mut parameters, connection, is_direct, may_use_host)?;
         base.ssl_mode(ssl.mode);
         let hosts = host_configs(&mut parameters, &base, may_use_host)?;
+
         let target = TargetSessionAttrs::parse(
             &parameters.take("target_session_attrs").unwrap_or_default(),
         )?;
@@ -138,6 +151,7 @@ impl PostgresqlConnector {
             "random" => true,
             _ => return Err(invalid_url("load_balance_hosts must be disable or random")),
         };
+
         // An encrypted key is rejected when it is read.
         parameters.take("sslpassword");
         let settings: Vec<_> = parameters.into_remaining().collect();
@@ -159,7 +173,7 @@ impl PostgresqlConnector {
         })
     }
 
-    /// See [`Server::validate_config`](crate::server::Server::validate_config).
+    /// See [`DatabaseDriver::validate_config`](crate::server::DatabaseDriver::validate_config).
     pub(super) fn validate_config(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
         Feature::VaultSettings.require_for(
             "a parameter of connection_url",
@@ -175,12 +189,14 @@ impl PostgresqlConnector {
             let random = RandomState::new();
             hosts.sort_by_key(|(index, _)| random.hash_one(index));
         }
-        let (mut errors, mut fallback) = (Vec::new(), None);
+
+        let mut errors = Vec::new();
+        let mut fallback = None;
         for (_, host) in hosts {
             match tokio::time::timeout(CONNECT_TIMEOUT, self.open_session(host)).await {
-                Ok(Ok((client, true))) => return Ok(client),
-                Ok(Ok((client, false))) if self.target == TargetSessionAttrs::PreferStandby => {
-                    fallback.get_or_insert(client);
+                Ok(Ok(session)) if session.matches_target => return Ok(session.client),
+                Ok(Ok(session)) if self.target == TargetSessionAttrs::PreferStandby => {
+                    fallback.get_or_insert(session.client);
                 }
                 Ok(Ok(_)) => {
                     errors.push("the server does not match target_session_attrs".to_owned())
@@ -189,6 +205,7 @@ impl PostgresqlConnector {
                 Err(_) => errors.push("timed out".to_owned()),
             }
         }
+
         if self.hosts.is_empty() {
             errors.push("connection_url has no host".to_owned());
         }
@@ -201,8 +218,7 @@ impl PostgresqlConnector {
         fallback.ok_or_else(failed)
     }
 
-    /// A session, and whether its server matches `target_session_attrs`.
-    async fn open_session(&self, host: &Config) -> Result<(Client, bool), String> {
+    async fn open_session(&self, host: &Config) -> Result<HostSession, String> {
         let mut outcome = self.log_in(host.clone()).await;
         let has_no_hba_entry = Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION);
         if self.ssl.allows_plaintext_fallback
@@ -214,13 +230,17 @@ impl PostgresqlConnector {
             plaintext_config.ssl_mode(SslMode::Disable);
             outcome = self.log_in(plaintext_config).await.or(outcome);
         }
+
         let client = outcome.map_err(|error| error_message(&error))?;
         client
             .batch_execute(&self.setup_sql)
             .await
             .map_err(|error| error_message(&error))?;
-        let is_accepted = self.target.accepts(&client).await?;
-        Ok((client, is_accepted))
+        let matches_target = self.target.accepts(&client).await?;
+        Ok(HostSession {
+            client,
+            matches_target,
+        })
     }
 
     async fn log_in(&self, mut config: Config) -> Result<Client, tokio_postgres::Error> {
@@ -231,7 +251,7 @@ impl PostgresqlConnector {
             }
             match Box::pin(config.connect(self.ssl.connector.clone())).await {
                 Ok((client, connection)) => {
-                    // Ends with the client.
+                    // The task exits when the client is dropped.
                     tokio::spawn(connection);
                     return Ok(client);
                 }
@@ -244,10 +264,12 @@ impl PostgresqlConnector {
     }
 }
 
-/// A username or password, which with `disable_escaping` is a part of the URL and so already percent-encoded.
+/// Decodes a username or password if it is already percent-encoded, as it is in a URL with `disable_escaping`.
 fn decode_if_escaped(text: &str, is_escaped: bool) -> Zeroizing<String> {
-    let unescaped = is_escaped.then(|| unescape(text).ok()).flatten();
-    unescaped.unwrap_or_else(|| text.to_owned().into())
+    if is_escaped && let Ok(unescaped) = unescape(text) {
+        return unescaped;
+    }
+    text.to_owned().into()
 }
 
 fn candidate_passwords(
@@ -258,10 +280,11 @@ fn candidate_passwords(
     let Some(template) = parameters.take("password") else {
         return vec![None];
     };
+
     let mut passwords = Vec::new();
     for password in connection.candidate_passwords() {
         let password = password.reveal();
-        // Version 0.1.0 pasted it between keywords, so a stored one may be quoted for that.
+        // Version 0.1.0 inserted the password verbatim into `keyword=value` pairs, so a stored one may be quoted for that syntax.
         let unquoted =
             split_keyword_value(password).filter(|(_, rest)| !parameters.is_url && rest.is_empty());
         let forms = [
@@ -307,6 +330,7 @@ fn host_configs(
             "the numbers of hosts, hostaddrs and ports differ",
         ));
     }
+
     let config = |(index, name): (usize, &String)| {
         let mut config = base.clone();
         config.host(name);
@@ -353,7 +377,8 @@ fn session_setup_sql(settings: &[(String, String)], options: &str) -> Result<Str
         if UNSUPPORTED_PARAMETERS.contains(&name.as_str()) {
             return Err(invalid_url(&format!("{name} is not supported")));
         }
-        let (name, value) = (escape_literal(name), escape_literal(value));
+        let name = escape_literal(name);
+        let value = escape_literal(value);
         statements.push(format!(
             "SELECT pg_catalog.set_config({name}, {value}, false)"
         ));

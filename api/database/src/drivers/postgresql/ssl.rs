@@ -17,7 +17,7 @@ use crate::{
     server::root_namespace_only,
 };
 
-/// Of certificates or a key, bytes.
+/// The size limit of a certificate or key file.
 const MAX_PEM_FILE_BYTES: usize = 1 << 20;
 
 pub(super) struct PostgresqlTls {
@@ -29,7 +29,7 @@ pub(super) struct PostgresqlTls {
 }
 
 impl PostgresqlTls {
-    /// Takes its parameters out of `parameters`. `is_direct`: `sslnegotiation=direct`.
+    /// Removes the TLS parameters from `parameters` and applies them. `is_direct` means `sslnegotiation=direct`.
     pub(super) fn take_from(
         parameters: &mut ConnectionStringParameters,
         connection: &DatabaseConnection,
@@ -42,12 +42,15 @@ impl PostgresqlTls {
         if !may_use_host && paths.iter().any(Option::is_some) {
             return Err(root_namespace_only());
         }
+
         let [root, certificate, key] = paths;
         let read =
             |name, path: Option<Zeroizing<String>>| path.map(|path| read_pem_file(name, &path));
         let root = read("sslrootcert", root).transpose()?;
         let certificate = read("sslcert", certificate).transpose()?;
         let key = read("sslkey", key).transpose()?;
+
+        // A field of the connection takes precedence over the corresponding file.
         let ca = PemSetting::from_field("tls_ca", connection.tls_ca.as_deref()).or(root
             .as_ref()
             .map(|text| PemSetting::from_file("sslrootcert", text)));
@@ -68,10 +71,11 @@ impl PostgresqlTls {
         let sslmode = parameters.take("sslmode").unwrap_or_default();
         let mut security = parse_sslmode(&sslmode, ca.is_some())?;
         if is_system {
-            // Anybody can get a certificate from a public CA, so only the name proves something.
+            // Anyone can get a certificate from a public CA, so the host name must be verified too.
             security = (SslMode::Require, ServerVerificationMode::Full);
         }
         let (mode, verification) = security;
+
         let identity = certificate
             .zip(key)
             .map(|(chain, key)| tls::certified_key(chain, key));
@@ -85,7 +89,11 @@ impl PostgresqlTls {
 
         let mut warnings = Vec::new();
         if ca.is_some() && verification == ServerVerificationMode::None {
-            warnings.push("The CA certificate is not used: set sslmode=verify-full in connection_url to verify the database's certificate.".to_owned());
+            warnings.push(
+                "The CA certificate is not used: set sslmode=verify-full in \
+                connection_url to verify the database's certificate."
+                    .to_owned(),
+            );
         }
         if certificate.is_some() != key.is_some() {
             warnings.push(
@@ -126,7 +134,7 @@ fn read_pem_file(parameter: &str, path: &str) -> Result<Zeroizing<String>, Failu
     let unreadable = |error: io::Error| {
         Failure::BadRequest(format!("{parameter} cannot be read: {}", error.kind()))
     };
-    // Before it is opened: opening a FIFO waits for a writer.
+    // Checked before the file is opened, because opening a FIFO waits for a writer.
     let metadata = fs::metadata(path).map_err(unreadable)?;
     let size = usize::try_from(metadata.len()).unwrap_or(usize::MAX);
     if !metadata.is_file() || size > MAX_PEM_FILE_BYTES {

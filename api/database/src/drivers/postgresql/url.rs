@@ -3,7 +3,7 @@
 //! Invariants
 //! - This is the only parser of the string, so no parameter is seen by one reader and missed by another.
 //! - The username is inserted after parsing, so it cannot add a parameter. `{{password}}` is left as it is.
-//! - No error repeats any of the string.
+//! - No error quotes any part of the string.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use percent_encoding::percent_decode_str;
 use strongroom_kit::Failure;
 use zeroize::Zeroizing;
 
-/// From the weakest to the strictest.
+/// The values of `sslmode`, from the weakest to the strictest.
 const SSL_MODES: [&str; 6] = [
     "disable",
     "allow",
@@ -22,9 +22,11 @@ const SSL_MODES: [&str; 6] = [
 ];
 /// Parameters in which a `+` of the query is not a space.
 #[rustfmt::skip]
-const LITERAL_PLUS_PARAMETERS: [&str; 7] = ["user", "password", "dbname", "host", "sslrootcert", "sslcert", "sslkey"];
+const LITERAL_PLUS_PARAMETERS: [&str; 7] = [
+    "user", "password", "dbname", "host", "sslrootcert", "sslcert", "sslkey",
+];
 
-/// The parameters by name. `host`, `hostaddr` and `port` are lists with commas.
+/// The parameters by name. `host`, `hostaddr` and `port` are comma-separated lists.
 #[derive(Default)]
 pub(super) struct ConnectionStringParameters {
     values: BTreeMap<String, Zeroizing<String>>,
@@ -56,7 +58,7 @@ impl ConnectionStringParameters {
         self.values.remove(name).filter(|value| !value.is_empty())
     }
 
-    /// Those that were not taken.
+    /// The parameters that [`Self::take`] has not removed.
     pub(super) fn into_remaining(self) -> impl Iterator<Item = (String, String)> {
         let values = self.values.into_iter();
         values.map(|(name, value)| (name, value.to_string()))
@@ -70,7 +72,7 @@ impl ConnectionStringParameters {
                 list.push(',');
                 list.push_str(&value);
             }
-            // Vault takes the first of a URL, and libpq the last.
+            // For a URL, Vault uses the first `sslmode` and libpq the last. Keep the stricter one.
             ("sslmode", Some(mode)) if self.is_url && rank(mode) > rank(&value) => {}
             _ => {
                 self.values.insert(name.to_owned(), value);
@@ -79,7 +81,8 @@ impl ConnectionStringParameters {
     }
 
     fn from_keywords(text: &str) -> Result<Self, Failure> {
-        let (mut parameters, mut rest) = (Self::default(), text);
+        let mut parameters = Self::default();
+        let mut rest = text;
         while !rest.is_empty() {
             let pair = rest
                 .split_once('=')
@@ -102,7 +105,9 @@ impl ConnectionStringParameters {
             is_url: true,
             ..Self::default()
         };
-        let (mut parameters, mut overrides) = (new(), new());
+        let mut parameters = new();
+        let mut overrides = new();
+
         let (user_info, rest) = split_user_info(text);
         let (user, password) = user_info.split_once(':').unwrap_or((user_info, ""));
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
@@ -118,6 +123,8 @@ impl ConnectionStringParameters {
             parameters.add("host", unescape(host.trim_matches(['[', ']']))?);
             parameters.add("port", unescape(port)?);
         }
+
+        // A parameter in the query replaces the same one in the rest of the URL.
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or_default();
             let name = unescape(name)?;
@@ -165,7 +172,7 @@ fn split_user_info(text: &str) -> (&str, &str) {
     parts.unwrap_or((before, after))
 }
 
-/// Percent-decodes.
+/// Percent-decodes `text`, which must result in UTF-8.
 pub(super) fn unescape(text: &str) -> Result<Zeroizing<String>, Failure> {
     let text = percent_decode_str(text).decode_utf8();
     let text = text.map_err(|_| invalid_url("a percent-encoded value is not UTF-8"))?;
