@@ -16,7 +16,7 @@
 //! | `server.rs` | the trait that a driver implements |
 //! | `records/` | the stored records |
 //! | `schedule.rs` | cron schedules |
-//! | `statements.rs` | splits SQL statements and fills in their placeholders |
+//! | `statements.rs` | splits SQL statements and fills in their placeholders; `statements/scanner.rs` tracks their quotes and comments |
 //!
 //! Invariants
 //! - The intent to change a database is stored before the change is made. After a crash the leader undoes the change, or finishes it.

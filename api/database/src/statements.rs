@@ -2,23 +2,24 @@
 //!
 //! Invariants
 //! - Statements are split before values are inserted, so no value affects where they are split.
-//! - A value that is inserted between quotes cannot leave them.
+//! - A value that is inserted between quotes cannot leave them, and one in a comment cannot end it.
+//!
+//! Limits
+//! - A value is escaped once, for the quotes that directly contain it: not again for SQL inside a string, and not for PostgreSQL's dollar quotes.
+//! - A backslash in a value is not doubled between MySQL's double quotes, which enclose an identifier under `ANSI_QUOTES`.
+//! - The defaults are assumed for MySQL's `NO_BACKSLASH_ESCAPES` (off) and PostgreSQL's `standard_conforming_strings` (on).
+
+mod scanner;
 
 use serde::{Deserialize, Deserializer};
 use strongroom_kit::encoding;
 use zeroize::Zeroizing;
 
+pub(crate) use self::scanner::SqlDialect;
+use self::scanner::{SqlContext, SqlScanner};
+
 /// The name and value of each placeholder. A value may be a secret.
 pub(crate) type PlaceholderValues<'v> = [(&'static str, &'v str)];
-
-/// How a database escapes characters in a string literal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SqlDialect {
-    /// A quote is doubled, and a backslash is an ordinary character.
-    Standard,
-    /// Both a quote and a backslash are doubled.
-    BackslashEscapes,
-}
 
 /// Deserializes a field of statements. Unlike in other lists, a comma in a single string is not a separator.
 pub(crate) fn one_or_many<'de, D: Deserializer<'de>>(
@@ -61,6 +62,7 @@ pub(crate) fn decode_statements(texts: &[String]) -> Vec<String> {
 /// Splits `texts` into statements. A text for which `is_single_statement` is true is not split.
 pub(crate) fn split_statements(
     texts: &[String],
+    dialect: SqlDialect,
     is_single_statement: fn(&str) -> bool,
 ) -> Vec<String> {
     let mut statements = Vec::new();
@@ -68,7 +70,7 @@ pub(crate) fn split_statements(
         let pieces = if is_single_statement(&text) {
             vec![text.as_str()]
         } else {
-            split_at_semicolons(&text)
+            split_at_semicolons(&text, dialect)
         };
         statements.extend(
             pieces
@@ -80,16 +82,15 @@ pub(crate) fn split_statements(
     statements
 }
 
-/// Splits `text` at the semicolons that are outside quotes.
-fn split_at_semicolons(text: &str) -> Vec<&str> {
+/// Splits `text` at the semicolons that are outside quotes and comments.
+fn split_at_semicolons(text: &str, dialect: SqlDialect) -> Vec<&str> {
+    let mut scanner = SqlScanner::new(text, dialect);
     let mut pieces = Vec::new();
     let mut start = 0;
-    let mut quote = None;
-    for (offset, character) in text.char_indices() {
-        quote = next_quote_state(quote, character);
-        if character == ';' && quote.is_none() {
-            pieces.extend(text.get(start..offset));
-            start = offset + 1;
+    while let Some(token) = scanner.next_token() {
+        if token == ";" && scanner.is_at_top_level() {
+            pieces.extend(text.get(start..scanner.offset() - 1));
+            start = scanner.offset();
         }
     }
     pieces.extend(text.get(start..));
@@ -102,51 +103,75 @@ pub(crate) fn fill_placeholders(
     values: &PlaceholderValues<'_>,
     dialect: SqlDialect,
 ) -> Zeroizing<String> {
-    let mut filled = Zeroizing::new(String::new());
-    let mut rest = statement;
-    let mut quote = None;
+    let mut scanner = SqlScanner::new(statement, dialect);
+    let mut filled = Zeroizing::new(String::with_capacity(statement.len()));
 
-    // A single pass, so that a value which looks like a placeholder is not replaced again.
-    while let Some((before, after)) = rest.split_once("{{") {
-        filled.push_str(before);
-        quote = before.chars().fold(quote, next_quote_state);
-        let placeholder = after.split_once("}}");
-        let value = placeholder.and_then(|(name, after)| {
-            let (_, value) = values
-                .iter()
-                .find(|(candidate, _)| *candidate == name.trim())?;
-            Some((value, after))
-        });
-        match value {
-            Some((value, after)) => {
-                for character in value.chars() {
-                    let closes_quote = Some(character) == quote;
-                    let is_escape = character == '\\'
-                        && quote == Some('\'')
-                        && dialect == SqlDialect::BackslashEscapes;
-                    if closes_quote || is_escape {
-                        filled.push(character);
-                    }
+    // Values are never scanned, so one that looks like a placeholder is not replaced again.
+    loop {
+        if let Some((value, len)) = leading_placeholder(scanner.rest(), values) {
+            scanner.skip(len);
+            push_value(&mut filled, value, &mut scanner);
+        } else if let Some(token) = scanner.next_token() {
+            filled.push_str(token);
+        } else {
+            return filled;
+        }
+    }
+}
+
+/// If `text` starts with a known placeholder, returns its value and the placeholder's length in bytes.
+fn leading_placeholder<'v>(text: &str, values: &PlaceholderValues<'v>) -> Option<(&'v str, usize)> {
+    let (name, after) = text.strip_prefix("{{")?.split_once("}}")?;
+    let (_, value) = values
+        .iter()
+        .find(|(candidate, _)| *candidate == name.trim())?;
+    Some((value, text.len() - after.len()))
+}
+
+/// Appends `value`, escaped so that the text after it is in the same quotes or comment as the text before it.
+fn push_value(filled: &mut String, value: &str, scanner: &mut SqlScanner<'_>) {
+    for character in value.chars() {
+        separate_comment_delimiter(filled, character, scanner);
+        match scanner.context() {
+            SqlContext::Quoted {
+                quote,
+                has_backslash_escapes,
+            } => {
+                // A backslash directly before the placeholder already escapes the first character.
+                let is_escaped = scanner.take_pending_escape();
+                let is_backslash = character == '\\' && quote == '\'' && has_backslash_escapes;
+                if !is_escaped && (character == quote || is_backslash) {
                     filled.push(character);
                 }
-                rest = after;
+                filled.push(character);
             }
-            None => {
-                filled.push_str("{{");
-                rest = after;
+            SqlContext::LineComment if matches!(character, '\n' | '\r') => filled.push(' '),
+            SqlContext::Code | SqlContext::LineComment | SqlContext::BlockComment { .. } => {
+                filled.push(character);
             }
         }
     }
-    filled.push_str(rest);
-    filled
+
+    if let Some(next) = scanner.rest().chars().next() {
+        separate_comment_delimiter(filled, next, scanner);
+    }
 }
 
-/// The quote that is open after `character`.
-fn next_quote_state(quote: Option<char>, character: char) -> Option<char> {
-    match quote {
-        Some(open) if open == character => None,
-        None if matches!(character, '\'' | '"' | '`') => Some(character),
-        quote => quote,
+/// In a block comment, appends a separator if `next` would otherwise end the comment, open a nested one, or make it executable.
+fn separate_comment_delimiter(filled: &mut String, next: char, scanner: &SqlScanner<'_>) {
+    let completes_delimiter = match next {
+        '/' => filled.ends_with('*'),
+        '*' => filled.ends_with('/'),
+        '!' => filled.ends_with("/*") || filled.ends_with("/*M"),
+        _ => false,
+    };
+    if completes_delimiter && scanner.is_in_block_comment() {
+        // A string in an executable comment must keep its value. MySQL reads `\/` as `/`.
+        filled.push(if scanner.has_backslash_escapes() {
+            '\\'
+        } else {
+            ' '
+        });
     }
 }
 
@@ -196,7 +221,8 @@ mod tests {
             (&["WyJhIiwiYiJd"], &["a", "b"]),
         ] {
             assert_eq!(
-                split_statements(&texts(text), |text| text.contains("END")),
+                split_statements(&texts(text), SqlDialect::Postgresql, |text| text
+                    .contains("END")),
                 want
             );
         }
@@ -207,11 +233,11 @@ mod tests {
         let values = [("name", "v-{{password}}"), ("password", r#"a'b"\c"#)];
         for (dialect, want) in [
             (
-                SqlDialect::Standard,
+                SqlDialect::Postgresql,
                 r#"ALTER "v-{{password}}" 'a''b"\c' "a'b""\c" {{other}} {{"#,
             ),
             (
-                SqlDialect::BackslashEscapes,
+                SqlDialect::MySql,
                 r#"ALTER "v-{{password}}" 'a''b"\\c' "a'b""\c" {{other}} {{"#,
             ),
         ] {
@@ -224,12 +250,125 @@ mod tests {
         }
     }
 
+    const BOTH: &[SqlDialect] = &[SqlDialect::Postgresql, SqlDialect::MySql];
+    const POSTGRESQL: &[SqlDialect] = &[SqlDialect::Postgresql];
+    const MYSQL: &[SqlDialect] = &[SqlDialect::MySql];
+
+    #[test]
+    #[rustfmt::skip]
+    fn splitting_follows_the_comments_and_escapes_of_the_dialect() {
+        for (dialects, text, want) in [
+            (BOTH, "a; -- don't\nb; c", &["a", "-- don't\nb", "c"][..]),
+            (BOTH, "a -- x; y\nb; c", &["a -- x; y\nb", "c"]),
+            (BOTH, "a; -- done", &["a", "-- done"]),
+            (BOTH, "/* it's; */ a; b", &["/* it's; */ a", "b"]),
+            (BOTH, "/*/ ; */ a; /**/ b; c", &["/*/ ; */ a", "/**/ b", "c"]),
+            (BOTH, "/* -- */ a; -- /*\nb; c", &["/* -- */ a", "-- /*\nb", "c"]),
+            (BOTH, "a '-- '; b \"/*\"; c '#'; d", &["a '-- '", "b \"/*\"", "c '#'", "d"]),
+            (BOTH, "ä 'ö;' /* ü; */; ß", &["ä 'ö;' /* ü; */", "ß"]),
+            (BOTH, r"a '\\'; b `\`; c", &[r"a '\\'", r"b `\`", "c"]),
+            (MYSQL, "# don't;\na; b", &["# don't;\na", "b"]),
+            (MYSQL, "a 1--1; b", &["a 1--1", "b"]),
+            (MYSQL, "-- x\r; y\na; b", &["-- x\r; y\na", "b"]),
+            (MYSQL, r#"a 'it\'s;'; b "\";"; c"#, &[r"a 'it\'s;'", r#"b "\";""#, "c"]),
+            (MYSQL, "/* /* */ a; b", &["/* /* */ a", "b"]),
+            (MYSQL, "GRANT ON *.* /*!50700 ';' */; b", &["GRANT ON *.* /*!50700 ';' */", "b"]),
+            (MYSQL, "a $x$; b", &["a $x$", "b"]),
+            (POSTGRESQL, "a 1 # 2; b", &["a 1 # 2", "b"]),
+            (POSTGRESQL, "--don't;\ra; b", &["--don't;\ra", "b"]),
+            (POSTGRESQL, r"a '\'; b LIKE'\'; c", &[r"a '\'", r"b LIKE'\'", "c"]),
+            (POSTGRESQL, r"a E'x''\';'; b", &[r"a E'x''\';'", "b"]),
+            (POSTGRESQL, "/* /* */ it's; */ a; b", &["/* /* */ it's; */ a", "b"]),
+            (POSTGRESQL, "a $x$;--$x$; b", &["a $x$;--$x$", "b"]),
+            (POSTGRESQL, "a$x$ $1$; b", &["a$x$ $1$", "b"]),
+        ] {
+            for dialect in dialects {
+                let statements = split_statements(&[text.to_owned()], *dialect, |_| false);
+                assert_eq!(statements, want, "{dialect:?}: {text}");
+            }
+        }
+    }
+
+    #[test]
+    #[rustfmt::skip]
+    fn values_are_escaped_for_the_quotes_or_comment_around_them() {
+        for (dialects, statement, value, want) in [
+            // Quotes after a comment or an escaped quote.
+            (BOTH, "-- don't\n'{{v}}'", "a'b", "-- don't\n'a''b'"),
+            (BOTH, "/* it's */ '{{v}}'", "a'b", "/* it's */ 'a''b'"),
+            (BOTH, "/* \" */ '{{v}}'", "a\"'b", "/* \" */ 'a\"''b'"),
+            (MYSQL, "# don't\n'{{v}}'", r"a'\", "# don't\n'a''\\\\'"),
+            (MYSQL, r"'it\'s' '{{v}}'", "a'b", r"'it\'s' 'a''b'"),
+            (MYSQL, r"'\'{{v}}'", "a'b", r"'\'a''b'"),
+            (MYSQL, r"'\{{v}}' '{{v}}'", "'a'b", r"'\'a''b' '''a''b'"),
+            (POSTGRESQL, r"E'it\'s {{v}}'", r"a'\", r"E'it\'s a''\\'"),
+            // Text that only looks like a comment, an escape or a placeholder.
+            (BOTH, "'-- /* # {{v}}'", "a'*/\n", "'-- /* # a''*/\n'"),
+            (BOTH, "'{{{v}}}'", "a", "'{{{v}}}'"),
+            (MYSQL, "1--1 '{{v}}'", "a'b", "1--1 'a''b'"),
+            (POSTGRESQL, r"1 # '\' '{{v}}'", r"a'\", r"1 # '\' 'a''\'"),
+            // Dollar quotes.
+            (POSTGRESQL, "DO $$ -- don't\n'{{v}}' END$$", "a'b", "DO $$ -- don't\n'a''b' END$$"),
+            (POSTGRESQL, "$$it's$$ $$--$$ '{{v}}'", "a'b", "$$it's$$ $$--$$ 'a''b'"),
+            (POSTGRESQL, "$$ $q$/*$q$ '{{v}}' $$", "a'b", "$$ $q$/*$q$ 'a''b' $$"),
+            (POSTGRESQL, "$${{v}}$$", "a'b", "$$a'b$$"),
+            // Values in comments.
+            (BOTH, "/*{{v}}*/ -- {{v}}", "v-a/b!", "/*v-a/b!*/ -- v-a/b!"),
+            (BOTH, "-- '{{v}}'\nx", "a\r\nb", "-- 'a  b'\nx"),
+            (MYSQL, "# {{v}}\nx", "a\nb", "# a b\nx"),
+            (BOTH, "/* '{{v}}' */", "a*/b/*c", "/* 'a* /b/ *c' */"),
+            (BOTH, "/* *{{v}}/ */", "/a*", "/* * /a* / */"),
+            (BOTH, "/* *{{v}}/ */", "", "/* * / */"),
+            (BOTH, "/*{{v}}*/", "a/", "/*a/ */"),
+            (MYSQL, "/*{{v}}*/ /*M{{v}}*/", "!a", "/* !a*/ /*M !a*/"),
+            // MySQL's executable comments.
+            (MYSQL, "/*!50700 '{{v}}' */", "a'b", "/*!50700 'a''b' */"),
+            (MYSQL, "/*M! '{{v}}' */ '{{v}}'", "*/*", r"/*M! '*\/\*' */ '*/*'"),
+            (MYSQL, "/*! {{v}} */", "*/", "/*! * / */"),
+        ] {
+            for dialect in dialects {
+                let filled = fill_placeholders(statement, &[("v", value)], *dialect);
+                assert_eq!(*filled, want, "{dialect:?}: {statement}");
+            }
+        }
+    }
+
+    #[test]
+    fn no_value_changes_how_the_text_after_it_is_read() {
+        const PARTS: [&str; 12] = [
+            "", "'", "\"", "\\", "*", "/", "!", "M", ";", "-- ", "\r", "\n",
+        ];
+        let pairs = PARTS
+            .iter()
+            .flat_map(|first| PARTS.map(|second| [first, second].concat()));
+        for value in pairs.flat_map(|pair| PARTS.map(|third| [&pair, third].concat())) {
+            for statement in [
+                "-- don't\n'{{v}}'; x",
+                "-- {{v}}\na; x",
+                "/*{{v}}*/ a; x",
+                "/*! '{{v}}' */ a; x",
+                r"E'\'{{v}}'; x",
+            ] {
+                for dialect in BOTH {
+                    let filled = fill_placeholders(statement, &[("v", &value)], *dialect);
+                    let statements = split_statements(&[filled.to_string()], *dialect, |_| false);
+                    assert_eq!(
+                        statements[1..],
+                        ["x"],
+                        "{dialect:?}: {statement} with {value:?}"
+                    );
+                }
+            }
+        }
+    }
+
     proptest! {
         #[test]
         fn no_value_leaves_its_quotes(value in ".*") {
-            let filled = fill_placeholders("SET '{{v}}'; x", &[("v", &value)], SqlDialect::Standard);
+            let filled = fill_placeholders("SET '{{v}}'; x", &[("v", &value)], SqlDialect::Postgresql);
             let filled = [filled.to_string()];
-            prop_assert_eq!(split_statements(&filled, |_| false).len(), 2);
+            let statements = split_statements(&filled, SqlDialect::Postgresql, |_| false);
+            prop_assert_eq!(statements.len(), 2);
         }
     }
 }

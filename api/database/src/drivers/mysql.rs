@@ -68,7 +68,7 @@ impl MySqlDriver {
     ) -> Result<(), Failure> {
         let mut pooled = self.acquire().await?;
         for statement in statements {
-            let statement = fill_placeholders(statement, values, SqlDialect::BackslashEscapes);
+            let statement = fill_placeholders(statement, values, SqlDialect::MySql);
             pooled
                 .conn
                 .query_drop(statement.as_str())
@@ -81,7 +81,7 @@ impl MySqlDriver {
 
     /// The first column of the rows that `query` returns for a username.
     async fn query_column(&self, query: &str, name: &str) -> Result<Vec<String>, Failure> {
-        let query = fill_placeholders(query, &[("name", name)], SqlDialect::BackslashEscapes);
+        let query = fill_placeholders(query, &[("name", name)], SqlDialect::MySql);
         let mut pooled = self.acquire().await?;
         let rows = pooled.conn.query::<Row, _>(query.as_str()).await;
         let rows = rows.map_err(|error| to_failure(&error));
@@ -122,7 +122,7 @@ impl MySqlDriver {
             let statement = fill_placeholders(
                 DROP_USER_SQL,
                 &[("name", name), ("host", host)],
-                SqlDialect::BackslashEscapes,
+                SqlDialect::MySql,
             );
             match pooled.conn.query_drop(statement.as_str()).await {
                 Ok(()) => is_dropped = true,
@@ -206,8 +206,8 @@ impl DatabaseDriver for MySqlDriver {
 
         let mut pooled = self.acquire().await.map_err(CreateUserError::not_started)?;
         let mut may_have_created = false;
-        for statement in split_statements(statements, is_single_statement) {
-            let statement = fill_placeholders(&statement, &values, SqlDialect::BackslashEscapes);
+        for statement in split_statements(statements, SqlDialect::MySql, is_single_statement) {
+            let statement = fill_placeholders(&statement, &values, SqlDialect::MySql);
             if let Err(error) = pooled.conn.query_drop(statement.as_str()).await {
                 let mut error =
                     CreateUserError::atomic(redact_password(to_failure(&error), user.password));
@@ -225,7 +225,7 @@ impl DatabaseDriver for MySqlDriver {
             let statement = fill_placeholders(
                 DROP_USER_IF_EXISTS_SQL,
                 &[("host", &host)],
-                SqlDialect::BackslashEscapes,
+                SqlDialect::MySql,
             );
             [GENERATED_SQL_MARKER, statement.as_str()].concat()
         };
@@ -246,7 +246,8 @@ impl DatabaseDriver for MySqlDriver {
             ("username", name),
             ("password", password.reveal()),
         ];
-        let statements = match split_statements(statements, is_single_statement) {
+        let statements = match split_statements(statements, SqlDialect::MySql, is_single_statement)
+        {
             parsed if parsed.is_empty() => vec![SET_PASSWORD_SQL.to_owned()],
             custom => custom,
         };
@@ -261,7 +262,7 @@ impl DatabaseDriver for MySqlDriver {
         name: &str,
         expiration: &str,
     ) -> Result<(), Failure> {
-        let statements = split_statements(statements, is_single_statement);
+        let statements = split_statements(statements, SqlDialect::MySql, is_single_statement);
         if statements.is_empty() {
             return Ok(());
         }
@@ -275,7 +276,11 @@ impl DatabaseDriver for MySqlDriver {
 
     async fn revoke_user(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure> {
         let name = revocation.name;
-        let statements = split_statements(revocation.statements, is_single_statement);
+        let statements = split_statements(
+            revocation.statements,
+            SqlDialect::MySql,
+            is_single_statement,
+        );
         let values = [("name", name), ("username", name)];
         if statements.is_empty() {
             self.drop_accounts(revocation).await?;

@@ -80,7 +80,7 @@ impl PostgresqlDriver {
         let mut pooled = self.acquire().await?;
         let transaction = pooled.conn.transaction().await.map_err(to_failure)?;
         for statement in statements {
-            let statement = fill_placeholders(statement, values, SqlDialect::Standard);
+            let statement = fill_placeholders(statement, values, SqlDialect::Postgresql);
             transaction
                 .batch_execute(&statement)
                 .await
@@ -169,7 +169,7 @@ fn is_single_statement(text: &str) -> bool {
 }
 
 fn statements_or_default(statements: &[String], default: &str) -> Vec<String> {
-    match split_statements(statements, is_single_statement) {
+    match split_statements(statements, SqlDialect::Postgresql, is_single_statement) {
         parsed if parsed.is_empty() => vec![default.to_owned()],
         custom => custom,
     }
@@ -210,7 +210,10 @@ impl DatabaseDriver for PostgresqlDriver {
             ("password", password.reveal()),
         ];
         let result = self
-            .execute_in_transaction(&split_statements(statements, is_single_statement), &values)
+            .execute_in_transaction(
+                &split_statements(statements, SqlDialect::Postgresql, is_single_statement),
+                &values,
+            )
             .await;
         result.map_err(|error| CreateUserError::atomic(redact_password(error, &password)))
     }
@@ -256,7 +259,11 @@ impl DatabaseDriver for PostgresqlDriver {
 
     async fn revoke_user(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure> {
         let name = revocation.name;
-        let statements = split_statements(revocation.statements, is_single_statement);
+        let statements = split_statements(
+            revocation.statements,
+            SqlDialect::Postgresql,
+            is_single_statement,
+        );
         if statements.is_empty() {
             return match self.has_role(name).await? {
                 true => self.revoke_and_drop_role(name).await,

@@ -14,7 +14,7 @@ pub(super) fn account_hosts(creation_statements: &[String]) -> BTreeSet<String> 
         let text = fill_placeholders(
             &text,
             &[("name", USERNAME_MARKER), ("username", USERNAME_MARKER)],
-            SqlDialect::BackslashEscapes,
+            SqlDialect::MySql,
         );
         let parts = || text.split(USERNAME_MARKER);
         hosts.extend(
