@@ -162,6 +162,11 @@ pub(crate) async fn change_node(
     else {
         return render_page(&user, &name, None).await;
     };
+    if action.name == REMOVE.name && !form.has("sure") {
+        let error = "Select the checkbox to confirm the removal.";
+        return render_page(&user, &name, Some(error)).await;
+    }
+
     let (path, body) = action_request(action.name, &name);
     let response = user.post(path, &body).await;
     if !response.is_ok() {
