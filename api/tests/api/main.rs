@@ -16,6 +16,7 @@ mod body_paths;
 mod bulk;
 mod cluster;
 mod compat;
+mod console_responses;
 mod deposed;
 mod direct_wrap;
 mod fields;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use axum::response::Response;
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
@@ -72,6 +73,20 @@ pub struct ApiResponse {
     pub body: Value,
 }
 
+/// A response whose fields do not have the expected types. The decoder's error is dropped, because it may quote a secret.
+#[derive(Debug)]
+pub(crate) struct MalformedResponse;
+
+impl MalformedResponse {
+    pub(crate) const MESSAGE: &str = "The server’s response has an unexpected format.";
+}
+
+impl From<MalformedResponse> for String {
+    fn from(_: MalformedResponse) -> Self {
+        MalformedResponse::MESSAGE.to_owned()
+    }
+}
+
 impl ApiResponse {
     /// An error response for a request that was not sent.
     #[must_use]
@@ -96,6 +111,30 @@ impl ApiResponse {
     /// The response, if it is a success.
     pub(crate) fn ok(self) -> Option<Self> {
         self.is_ok().then_some(self)
+    }
+
+    /// Decodes `data`. A failed request without data gives the default, so check the status first where that matters.
+    pub(crate) fn parse_data<'a, T: Deserialize<'a> + Default>(
+        &'a self,
+    ) -> Result<T, MalformedResponse> {
+        self.parse_part(json_field(&self.body, "data"))
+    }
+
+    /// Like [`ApiResponse::parse_data`], for an endpoint whose fields are at the top level of the body.
+    pub(crate) fn parse_body<'a, T: Deserialize<'a> + Default>(
+        &'a self,
+    ) -> Result<T, MalformedResponse> {
+        self.parse_part(&self.body)
+    }
+
+    fn parse_part<'a, T: Deserialize<'a> + Default>(
+        &self,
+        part: &'a Value,
+    ) -> Result<T, MalformedResponse> {
+        if part.is_null() && !self.is_ok() {
+            return Ok(T::default());
+        }
+        T::deserialize(part).map_err(|_| MalformedResponse)
     }
 
     /// A field of `data`; null if there is none.
@@ -157,6 +196,29 @@ pub(crate) fn json_strings(value: &Value) -> Vec<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::responses::cluster::LeaseLookup;
+
+    #[test]
+    fn only_missing_and_null_fields_have_defaults() {
+        for (status, data, want) in [
+            (200, json!({ "expire_time": "t", "other": 1 }), Some("t")),
+            (200, json!({ "expire_time": null }), Some("")),
+            (200, json!({}), Some("")),
+            (403, Value::Null, Some("")),
+            (200, json!({ "expire_time": 1 }), None),
+            (200, Value::Null, None),
+        ] {
+            let body = json!({ "data": data });
+            let lease = ApiResponse { status, body }
+                .parse_data::<LeaseLookup>()
+                .ok();
+            assert_eq!(
+                lease.map(|lease| lease.expire_time).as_deref(),
+                want,
+                "{data}"
+            );
+        }
+    }
 
     #[test]
     fn errors_are_sentences() {

@@ -4,4 +4,5 @@ pub(crate) mod api;
 pub(crate) mod calls;
 pub(crate) mod lifecycle;
 pub(crate) mod replication;
+pub(crate) mod responses;
 pub(crate) mod session;

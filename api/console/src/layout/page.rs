@@ -5,7 +5,7 @@ use http::{StatusCode, Uri, header};
 use maud::{DOCTYPE, Markup, html};
 
 use super::assets;
-use crate::client::api::{ApiResponse, json_field, json_strings};
+use crate::client::api::{ApiResponse, MalformedResponse, json_field, json_strings};
 
 /// The entry of the main navigation that a page belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +110,11 @@ pub(crate) fn unavailable_page(response: &ApiResponse) -> Response {
         message_page("The cluster is unavailable", &text),
     )
         .into_response()
+}
+
+/// The page for a [`MalformedResponse`].
+pub(crate) fn malformed_response_page() -> Markup {
+    message_page("Request failed", MalformedResponse::MESSAGE)
 }
 
 pub(crate) fn error_status(response: &ApiResponse) -> StatusCode {

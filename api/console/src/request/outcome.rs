@@ -1,8 +1,12 @@
 //! The return types of page handlers.
 
 use axum::response::{IntoResponse, Redirect, Response};
+use http::StatusCode;
 
-use crate::layout::text::with_query;
+use crate::{
+    client::api::MalformedResponse,
+    layout::{page, text::with_query},
+};
 
 /// The result of a page handler.
 pub(crate) type PageResult = Result<Response, EarlyResponse>;
@@ -20,6 +24,12 @@ impl EarlyResponse {
     /// Shows `response` instead.
     pub(crate) fn new(response: impl IntoResponse) -> Self {
         Self::Page(Box::new(response.into_response()))
+    }
+}
+
+impl From<MalformedResponse> for EarlyResponse {
+    fn from(_: MalformedResponse) -> Self {
+        Self::new((StatusCode::BAD_GATEWAY, page::malformed_response_page()))
     }
 }
 

@@ -16,8 +16,12 @@ use super::{
 };
 use crate::{
     client::{
-        api::{ApiCall, ApiMethod, ApiResponse, SharedApi, json_field, json_strings},
+        api::{ApiCall, ApiMethod, ApiResponse, SharedApi},
         calls, lifecycle, replication,
+        responses::{
+            access::{MountInfo, TokenLookup, UiMounts},
+            seal::SealStatus,
+        },
         session::ConsoleSession,
     },
     layout::{
@@ -124,17 +128,6 @@ impl PathCapabilities {
         let children = paths.iter().filter_map(|path| wildcard_child(path));
         let all_paths = paths.iter().map(ToString::to_string).chain(children);
         json!({ "paths": all_paths.collect::<Vec<_>>() })
-    }
-
-    fn from_response(response: &ApiResponse) -> Self {
-        let paths = response.data().into_iter().flatten();
-        let paths = paths.map(|(path, capabilities)| {
-            let capabilities = capabilities.as_array().into_iter().flatten();
-            let capabilities =
-                capabilities.filter_map(|capability| Some(capability.as_str()?.to_owned()));
-            (path.clone(), capabilities.collect())
-        });
-        Self(paths.collect())
     }
 
     /// Whether `capability` is granted at `path`, which must have been in the request.
@@ -250,23 +243,20 @@ impl ConsoleUser {
             return Err(EarlyResponse::new(page::unavailable_page(&mounts)));
         }
 
-        let token_field = |name| token_lookup.field(name).as_str().unwrap_or_default();
-        let policies = ["policies", "identity_policies"]
-            .into_iter()
-            .flat_map(|name| json_strings(token_lookup.field(name)))
-            .map(str::to_owned);
+        let mounts: UiMounts = mounts.parse_data()?;
+        let token: TokenLookup = token_lookup.parse_data()?;
+        let seal_status: SealStatus = seal_status.parse_body()?;
         Ok(Self {
-            display_name: token_field("display_name").to_owned(),
-            policies: policies.collect(),
-            expires_at_ms: parse_unix_ms(token_field("expire_time"))
+            display_name: token.display_name,
+            policies: [token.policies, token.identity_policies].concat(),
+            expires_at_ms: parse_unix_ms(&token.expire_time)
                 .map_or(session.expires_at_ms, |token_expires_at_ms| {
                     token_expires_at_ms.min(session.expires_at_ms)
                 }),
-            secrets_engines: parse_mounts(mounts.field("secret")),
-            auth_methods: parse_mounts(mounts.field("auth")),
-            capabilities: PathCapabilities::from_response(&capabilities),
-            has_hsm: json_field(&seal_status.body, "type") == "pkcs11"
-                && json_field(&seal_status.body, "opens_without_hsm") != true,
+            secrets_engines: visible_mounts(mounts.secret),
+            auth_methods: visible_mounts(mounts.auth),
+            capabilities: PathCapabilities(capabilities.parse_data()?),
+            has_hsm: seal_status.r#type == "pkcs11" && !seal_status.opens_without_hsm,
             has_namespaces: child_namespaces.is_ok() || !api.namespace().is_empty(),
             uri: uri.clone(),
             allow_stale,
@@ -276,25 +266,19 @@ impl ConsoleUser {
     }
 }
 
-fn parse_mounts(mounts: &Value) -> Vec<VisibleMount> {
-    let mounts = mounts.as_object().into_iter().flatten();
-    let mounts = mounts.map(|(path, mount)| {
-        let mount_field = |name| {
-            json_field(mount, name)
-                .as_str()
-                .unwrap_or_default()
-                .to_owned()
-        };
-        VisibleMount {
-            path: path.clone(),
-            mount_type: mount_field("type"),
-            description: mount_field("description"),
-            is_versioned: json_field(json_field(mount, "options"), "version") == "2",
-            is_seal_wrapped: (json_field(mount, "seal_wrap") == true
-                || ALWAYS_SEAL_WRAPPED_TYPES.contains(&mount_field("type").as_str()))
-                && mount_field("seal_wrap_state") != "disabled",
-            is_rewrapping: mount_field("seal_wrap_state") == "converting",
-        }
+fn visible_mounts(mounts: BTreeMap<String, MountInfo>) -> Vec<VisibleMount> {
+    let mounts = mounts.into_iter().map(|(path, mount)| VisibleMount {
+        path,
+        is_versioned: mount
+            .options
+            .get("version")
+            .is_some_and(|version| version == "2"),
+        is_seal_wrapped: (mount.seal_wrap
+            || ALWAYS_SEAL_WRAPPED_TYPES.contains(&mount.r#type.as_str()))
+            && mount.seal_wrap_state != "disabled",
+        is_rewrapping: mount.seal_wrap_state == "converting",
+        mount_type: mount.r#type,
+        description: mount.description,
     });
     mounts.collect()
 }
@@ -362,8 +346,10 @@ impl ConsoleUser {
                 &PathCapabilities::request_body(paths),
             )
             .await;
-        if response.is_ok() {
-            return PathCapabilities::from_response(&response);
+        if response.is_ok()
+            && let Ok(granted) = response.parse_data()
+        {
+            return PathCapabilities(granted);
         }
         let grant_all = |path: &&str| ((*path).to_owned(), vec!["root".to_owned()]);
         PathCapabilities(paths.iter().map(grant_all).collect())

@@ -5,7 +5,10 @@ use maud::{Markup, html};
 use serde_json::{Map, Value, json};
 
 use crate::{
-    client::api::json_field,
+    client::{
+        api::{ApiResponse, MalformedResponse},
+        responses::access::{CapabilityExplanations, ExplainedRule, Explanation},
+    },
     layout::{
         page::{self, NavigationArea, Severity},
         text::percent_encode_path,
@@ -18,6 +21,7 @@ use crate::{
     },
 };
 
+const EXPLAIN_PATH: &str = "sys/capabilities/explain";
 /// The API name and the label of each capability.
 const CAPABILITIES: [(&str, &str); 6] = [
     ("read", "Read"),
@@ -32,7 +36,7 @@ const CAPABILITIES: [(&str, &str); 6] = [
 pub(super) enum CapabilitySubject<'a> {
     /// The logged-in user.
     Caller,
-    /// A token or, if it contains no dot, an accessor.
+    /// A token or an accessor.
     Token(&'a str),
     /// A token that has exactly these policies, given as texts by name.
     Policies(&'a Map<String, Value>),
@@ -106,51 +110,61 @@ pub(super) async fn render_capabilities(
 
     let mut rows = Vec::new();
     for (capability, name) in CAPABILITIES {
-        let paths = [path];
-        let operation = capability;
-        let body = match subject {
-            CapabilitySubject::Caller => json!({ "paths": paths, "operation": operation }),
-            CapabilitySubject::Token(token) if token.contains('.') => {
-                json!({ "paths": paths, "operation": operation, "token": token })
-            }
-            CapabilitySubject::Token(accessor) => {
-                json!({ "paths": paths, "operation": operation, "accessor": accessor })
-            }
-            CapabilitySubject::Policies(policies) => {
-                json!({ "paths": paths, "operation": operation, "policies": policies })
-            }
-        };
-
-        let response = user.post("sys/capabilities/explain", &body).await;
+        let response = request_explanation(user, subject, path, capability).await;
         // The error is shown in place, because an error page would lose the text in the editor.
         if !response.is_ok() {
             return page::alert(Severity::Error, &html! { (response.error_message()) });
         }
 
-        rows.push((
-            capability,
-            name,
-            json_field(response.field("paths"), path).clone(),
-        ));
+        let explanations = response.parse_data::<CapabilityExplanations>().ok();
+        let Some(explanation) = explanations.and_then(|mut all| all.paths.remove(path)) else {
+            return page::alert(Severity::Error, &html! { (MalformedResponse::MESSAGE) });
+        };
+        rows.push((capability, name, explanation));
     }
     render_capability_table(&rows, path, current_policy)
 }
 
+async fn request_explanation(
+    user: &ConsoleUser,
+    subject: &CapabilitySubject<'_>,
+    path: &str,
+    operation: &str,
+) -> ApiResponse {
+    let paths = [path];
+    let body = match subject {
+        CapabilitySubject::Caller => json!({ "paths": paths, "operation": operation }),
+        CapabilitySubject::Policies(policies) => {
+            json!({ "paths": paths, "operation": operation, "policies": policies })
+        }
+        CapabilitySubject::Token(text) => {
+            // The dot is only a hint: a custom token ID has none, and an accessor that was imported from a Vault namespace has one.
+            let (likely_field, other_field) = match text.contains('.') {
+                true => ("token", "accessor"),
+                false => ("accessor", "token"),
+            };
+            let body = |field: &str| json!({ "paths": paths, "operation": operation, field: text });
+            let response = user.post(EXPLAIN_PATH, &body(likely_field)).await;
+            if response.status != 400 {
+                return response;
+            }
+            let retried = user.post(EXPLAIN_PATH, &body(other_field)).await;
+            return retried.ok().unwrap_or(response);
+        }
+    };
+    user.post(EXPLAIN_PATH, &body).await
+}
+
 /// Each of `rows` is a capability's API name, its label, and the API's explanation for it.
 fn render_capability_table(
-    rows: &[(&str, &str, Value)],
+    rows: &[(&str, &str, Explanation)],
     path: &str,
     current_policy: &str,
 ) -> Markup {
     // The API treats create and update as one operation, so the same rule decides both.
-    let has_capability = |row: &Value, capability: &str| {
-        let granted = json_field(row, "capabilities")
-            .as_array()
-            .into_iter()
-            .flatten();
-        granted
-            .into_iter()
-            .any(|granted| granted == capability || granted == "root")
+    let has_capability = |row: &Explanation, capability: &str| {
+        let mut granted = row.capabilities.iter();
+        granted.any(|granted| granted == capability || granted == "root")
     };
     let allowed: Vec<&str> = rows
         .iter()
@@ -208,17 +222,9 @@ fn render_capability_table(
     }
 }
 
-fn render_reason(row: &Value, is_granted: bool, current_policy: &str) -> Markup {
-    let rules = |name: &str| {
-        json_field(row, name)
-            .as_array()
-            .cloned()
-            .unwrap_or_default()
-    };
-    let deciding_rules = rules("decided_by");
-    let ignored_rules = rules("passed_over");
+fn render_reason(row: &Explanation, is_granted: bool, current_policy: &str) -> Markup {
     html! {
-        @match (deciding_rules.first(), is_granted) {
+        @match (row.decided_by.first(), is_granted) {
             (None, true) => "The root policy grants all capabilities.",
             (None, false) => "No rule matches this path.",
             (Some(rule), true) => { (render_rule_link(rule, current_policy)) " grants it." },
@@ -227,7 +233,7 @@ fn render_reason(row: &Value, is_granted: bool, current_policy: &str) -> Markup 
                 " is the most specific matching rule and does not grant it."
             }
         }
-        @for rule in ignored_rules.iter().take(2) {
+        @for rule in row.passed_over.iter().take(2) {
             " "
             span.soft {
                 (render_rule_link(rule, current_policy)) " is ignored because it is less specific."
@@ -237,9 +243,8 @@ fn render_reason(row: &Value, is_granted: bool, current_policy: &str) -> Markup 
 }
 
 /// A link to the policy line that defines `rule`.
-fn render_rule_link(rule: &Value, current_policy: &str) -> Markup {
-    let policy = json_field(rule, "policy").as_str().unwrap_or_default();
-    let line = json_field(rule, "line");
+fn render_rule_link(rule: &ExplainedRule, current_policy: &str) -> Markup {
+    let ExplainedRule { policy, line } = rule;
     html! {
         @if policy == current_policy {
             a href="#policy" { "Line " (line) }

@@ -2,10 +2,12 @@
 
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
-use serde_json::Value;
 
 use crate::{
-    client::api::{ApiResponse, json_field},
+    client::{
+        api::ApiResponse,
+        responses::access::{IdentityList, IdentitySummary},
+    },
     layout::{
         page::{self, NavigationArea, Severity},
         text::pluralize,
@@ -96,7 +98,7 @@ pub(crate) async fn list_entities_and_groups(
 }
 
 /// The ID and the `key_info` of each entity or group.
-type IdentityListing = Vec<(String, Value)>;
+type IdentityListing = Vec<(String, IdentitySummary)>;
 
 /// Parses a list response and sorts it by name. A 404 is an empty list.
 fn parse_listing(
@@ -106,32 +108,20 @@ fn parse_listing(
     if response.status == 404 {
         return Ok(IdentityListing::new());
     }
-    let response = user.require_success(response)?;
-    let entries = response.field("key_info").as_object().into_iter().flatten();
-    let mut entries: IdentityListing = entries
-        .map(|(id, info)| (id.clone(), info.clone()))
-        .collect();
-    entries.sort_by(|(_, left), (_, right)| identity_name(left).cmp(identity_name(right)));
+    let list: IdentityList = user.require_success(response)?.parse_data()?;
+    let mut entries: IdentityListing = list.key_info.into_iter().collect();
+    entries.sort_by(|(_, left), (_, right)| left.name.cmp(&right.name));
     Ok(entries)
 }
 
-fn identity_name(info: &Value) -> &str {
-    json_field(info, "name").as_str().unwrap_or_default()
-}
-
 fn render_table(entries: &IdentityListing, title: &str, kind: &str, empty_message: &str) -> Markup {
-    let format_aliases = |info: &Value| {
-        let aliases = json_field(info, "aliases").as_array().into_iter().flatten();
-        let aliases = aliases.map(|alias| {
-            let text = |name| json_field(alias, name).as_str().unwrap_or_default();
-            format!("{} ({})", text("name"), text("mount_path"))
-        });
+    let format_members_or_aliases = |info: &IdentitySummary| {
+        if let Some(count) = info.num_member_entities {
+            return pluralize(count, "member", "members");
+        }
+        let aliases = info.aliases.iter();
+        let aliases = aliases.map(|alias| format!("{} ({})", alias.name, alias.mount_path));
         aliases.collect::<Vec<_>>().join(", ")
-    };
-    let format_member_count = |info: &Value| {
-        let number = json_field(info, "num_member_entities").as_u64()?;
-        let number = usize::try_from(number).unwrap_or(usize::MAX);
-        Some(pluralize(number, "member", "members"))
     };
 
     html! {
@@ -157,13 +147,10 @@ fn render_table(entries: &IdentityListing, title: &str, kind: &str, empty_messag
                                     a href=(endpoints::explorer_url(
                                         &format!("identity/{kind}/id/{id}"),
                                     )) {
-                                        (identity_name(info))
+                                        (info.name)
                                     }
                                 }
-                                td {
-                                    (format_member_count(info)
-                                        .unwrap_or_else(|| format_aliases(info)))
-                                }
+                                td { (format_members_or_aliases(info)) }
                             }
                         }
                     }

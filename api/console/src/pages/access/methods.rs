@@ -7,10 +7,10 @@ use axum::{
     response::{IntoResponse as _, Redirect},
 };
 use maud::{Markup, html};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{
-    client::api::json_field,
+    client::responses::access::{MountInfo, PluginCatalog},
     layout::page::{self, NavigationArea, Severity},
     pages::{endpoints, tasks},
     request::{form::FormBody, frame, outcome::PageResult, params::FormParams, user::ConsoleUser},
@@ -19,7 +19,7 @@ use crate::{
 /// Lists the enabled auth methods.
 pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
     let response = user.require_success(user.get("sys/auth").await)?;
-    let methods: BTreeMap<_, _> = response.data().into_iter().flatten().collect();
+    let methods: BTreeMap<String, MountInfo> = response.parse_data()?;
     let content = html! {
         (super::render_access_tabs(&user, "Auth methods"))
         div.head {
@@ -44,13 +44,13 @@ pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
                         td.path {
                             a href=(tasks::mount_landing_url(
                                 &format!("auth/{path}"),
-                                mount_field(method, "type"),
+                                &method.r#type,
                             )) {
                                 (path)
                             }
                         }
-                        td { (mount_field(method, "type")) }
-                        td.wide { (mount_field(method, "description")) }
+                        td { (method.r#type) }
+                        td.wide { (method.description) }
                         td.num {
                             a href=(endpoints::explorer_url(
                                 &format!("sys/auth/{}/tune", path.trim_end_matches('/')),
@@ -64,10 +64,6 @@ pub(crate) async fn list_auth_methods(user: ConsoleUser) -> PageResult {
         }
     };
     user.render_page("Auth methods", NavigationArea::Access, &content)
-}
-
-fn mount_field<'v>(method: &'v Value, name: &str) -> &'v str {
-    json_field(method, name).as_str().unwrap_or_default()
 }
 
 /// The form that enables an engine (`secret`) or auth method (`auth`).
@@ -86,15 +82,12 @@ async fn render_enable_form(
 ) -> PageResult {
     let is_auth = category == "auth";
     let catalog = user.get("sys/plugins/catalog").await;
-    let mount_types = catalog
-        .field(if is_auth { "auth" } else { "secret" })
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
+    let PluginCatalog { auth, secret } = catalog.parse_data()?;
+    let mount_types = if is_auth { auth } else { secret };
     let mount_types = mount_types
         .iter()
-        .filter_map(Value::as_str)
-        .filter(|mount_type| !matches!(*mount_type, "token"));
+        .map(String::as_str)
+        .filter(|mount_type| *mount_type != "token");
     let title = if is_auth {
         "Enable an auth method"
     } else {

@@ -1,11 +1,13 @@
 //! The page of audit devices.
 
+use std::collections::BTreeMap;
+
 use axum::response::{IntoResponse as _, Redirect};
 use maud::html;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{
-    client::api::json_field,
+    client::responses::cluster::AuditDevice,
     layout::page::{self, NavigationArea, Severity},
     pages::endpoints,
     request::{form::FormBody, outcome::PageResult, params::FormParams, user::ConsoleUser},
@@ -18,21 +20,7 @@ pub(crate) async fn show_audit(user: ConsoleUser) -> PageResult {
 
 async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str>) -> PageResult {
     let response = user.require_success(user.get("sys/audit").await)?;
-    let devices: Vec<_> = response.data().into_iter().flatten().collect();
-    let string_field = |device: &Value, name| {
-        json_field(device, name)
-            .as_str()
-            .unwrap_or_default()
-            .to_owned()
-    };
-    let destination = |device: &Value| {
-        let options = json_field(device, "options");
-        let destination =
-            ["file_path", "address", "facility"].map(|name| string_field(options, name));
-        destination
-            .into_iter()
-            .find(|destination| !destination.is_empty())
-    };
+    let devices: BTreeMap<String, AuditDevice> = response.parse_data()?;
 
     let content = html! {
         (super::render_cluster_tabs(user, "Audit"))
@@ -67,7 +55,7 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
                             @for (path, device) in &devices {
                                 tr {
                                     td.path { (path) }
-                                    td { (string_field(device, "type")) }
+                                    td { (device.r#type) }
                                     td.path { (destination(device).unwrap_or_default()) }
                                     td.num {
                                         @if user.capabilities.allows("delete", "sys/audit/") {
@@ -114,6 +102,12 @@ async fn render_page(user: &ConsoleUser, params: &FormParams, error: Option<&str
         }
     };
     user.render_page("Audit", NavigationArea::Cluster, &content)
+}
+
+fn destination(device: &AuditDevice) -> Option<&str> {
+    let options = ["file_path", "address", "facility"].into_iter();
+    let mut values = options.filter_map(|name| device.options.get(name).map(String::as_str));
+    values.find(|value| !value.is_empty())
 }
 
 /// Enables a file device, or disables a device after confirmation.

@@ -1,13 +1,21 @@
 //! The cluster's health: a one-sentence summary, then the metrics behind it.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use maud::{Markup, html};
-use serde_json::Value;
+use maud::{Markup, Render, html};
 use tokio::{join, time::timeout};
 
 use crate::{
-    client::api::{ApiResponse, json_field, json_strings},
+    client::responses::{
+        cluster::{
+            AutopilotServer, AutopilotState, AutopilotUpgrade, DiskVitals, HsmVitals, LeaderStatus,
+            NodeVitals, NodesHealth,
+        },
+        seal::{KeyStatus, SealStatus},
+    },
     layout::{
         page::{self, Severity},
         text::{self, percent_encode_path, render_unix_ms},
@@ -25,45 +33,44 @@ const LEADER_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node's status, as reported by the node itself and by the leader.
 #[derive(Default)]
 pub(super) struct NodeHealthView {
-    /// The node's own report; null if it did not respond.
-    pub(super) vitals: Value,
+    has_responded: bool,
+    /// The node's own report; empty if it did not respond.
+    vitals: NodeVitals,
     /// Why the node did not respond.
-    pub(super) error: String,
-    /// The leader's autopilot state of the node; null if there is no leader, or the user may not read it.
-    pub(super) autopilot_server: Value,
+    error: String,
+    /// The leader's autopilot state of the node; empty if there is no leader, or the user may not read it.
+    autopilot_server: AutopilotServer,
 }
 
 impl NodeHealthView {
-    fn has_responded(&self) -> bool {
-        self.vitals.is_object()
-    }
-
     /// Whether neither the node nor the leader reports it as running. The user's policies may allow querying only one of them.
     fn is_unreachable(&self) -> bool {
         let request_failed = !self.error.is_empty() && !self.error.ends_with("403");
-        !self.has_responded()
-            && (request_failed || json_field(&self.autopilot_server, "healthy") != true)
-    }
-
-    fn is_unsealed(&self) -> bool {
-        json_field(&self.vitals, "unsealed") == true
+        !self.has_responded && (request_failed || !self.autopilot_server.healthy)
     }
 
     pub(super) fn is_leader(&self) -> bool {
-        json_field(&self.vitals, "leads") == true
-            || json_field(&self.autopilot_server, "status") == "leader"
+        self.vitals.leads || self.autopilot_server.status == "leader"
     }
 
     pub(super) fn is_voter(&self) -> bool {
-        json_field(&self.autopilot_server, "status") != "non-voter"
+        self.autopilot_server.status != "non-voter"
     }
 
-    fn storage_damage(&self) -> Option<&str> {
-        json_field(&self.vitals, "storage_damage").as_str()
+    /// The version in the node's own report, or else in the leader's.
+    fn version(&self) -> &str {
+        let reported = self.vitals.version.as_deref();
+        reported
+            .or(self.autopilot_server.version.as_deref())
+            .unwrap_or("–")
     }
 
-    fn can_auto_unseal(&self) -> bool {
-        json_field(json_field(&self.vitals, "hsm"), "available") == true
+    /// The version that the leader uses to move votes during an upgrade.
+    fn upgrade_version(&self) -> &str {
+        match self.autopilot_server.upgrade_version.as_str() {
+            "" => self.version(),
+            version => version,
+        }
     }
 
     pub(super) fn role_label(&self) -> &'static str {
@@ -77,10 +84,12 @@ impl NodeHealthView {
 }
 
 /// Everything that the page shows.
+#[derive(Default)]
 pub(super) struct ClusterHealthView {
     pub(super) nodes: BTreeMap<String, NodeHealthView>,
-    autopilot: Option<ApiResponse>,
-    key_status: Option<ApiResponse>,
+    failure_tolerance: Option<u64>,
+    upgrade: AutopilotUpgrade,
+    key_status: Option<KeyStatus>,
     cluster_name: String,
     seal_type: String,
     now_ms: u64,
@@ -95,9 +104,10 @@ impl ClusterHealthView {
             user.get("sys/seal-status")
         );
 
-        let has_leader = json_field(&leader.body, "leader_address")
-            .as_str()
-            .is_some_and(|address| !address.is_empty());
+        let has_leader = !leader
+            .parse_body::<LeaderStatus>()?
+            .leader_address
+            .is_empty();
         let (autopilot, key_status) = match has_leader {
             true => {
                 let get = async |path: &'static str| {
@@ -119,33 +129,31 @@ impl ClusterHealthView {
             user.require_success(response.clone())?;
         }
 
+        let autopilot = autopilot.map(|response| response.parse_data::<AutopilotState>());
+        let autopilot = autopilot.transpose()?.unwrap_or_default();
         let mut nodes = BTreeMap::<String, NodeHealthView>::new();
-        for (name, vitals) in response.field("nodes").as_object().into_iter().flatten() {
-            let node = nodes.entry(name.clone()).or_default();
-            match json_field(vitals, "error").as_str() {
-                Some(error) => error.clone_into(&mut node.error),
-                None => node.vitals = vitals.clone(),
+        for (name, vitals) in response.parse_data::<NodesHealth>()?.nodes {
+            let node = nodes.entry(name).or_default();
+            node.has_responded = vitals.error.is_none();
+            match vitals.error {
+                Some(error) => node.error = error,
+                None => node.vitals = vitals,
             }
         }
-        let servers = autopilot
-            .as_ref()
-            .and_then(|response| response.field("servers").as_object());
-        for (name, server) in servers.into_iter().flatten() {
-            nodes.entry(name.clone()).or_default().autopilot_server = server.clone();
+        for (name, server) in autopilot.servers {
+            nodes.entry(name).or_default().autopilot_server = server;
         }
 
-        let status_field = |name| {
-            json_field(&seal_status.body, name)
-                .as_str()
-                .unwrap_or_default()
-                .to_owned()
-        };
+        let seal_status: SealStatus = seal_status.parse_body()?;
         Ok(Self {
             nodes,
-            autopilot,
-            key_status,
-            cluster_name: status_field("cluster_name"),
-            seal_type: status_field("type"),
+            failure_tolerance: autopilot.failure_tolerance,
+            upgrade: autopilot.upgrade_info,
+            key_status: key_status
+                .map(|response| response.parse_data())
+                .transpose()?,
+            cluster_name: seal_status.cluster_name,
+            seal_type: seal_status.r#type,
             now_ms: user.api.now_ms(),
         })
     }
@@ -163,13 +171,13 @@ impl ClusterHealthView {
 
     /// Whether `node` serves requests, but its auto-unseal would fail. A Shamir seal has none.
     fn would_stay_sealed(&self, node: &NodeHealthView) -> bool {
-        self.seal_type != "shamir" && node.is_unsealed() && !node.can_auto_unseal()
+        self.seal_type != "shamir" && node.vitals.unsealed && !node.vitals.hsm.available
     }
 
     /// The one-sentence summary of the cluster's health, and its severity.
     fn heading(&self) -> (Severity, String) {
         let unreachable_nodes = self.node_names_where(NodeHealthView::is_unreachable);
-        let sealed = self.node_names_where(|node| node.has_responded() && !node.is_unsealed());
+        let sealed = self.node_names_where(|node| node.has_responded && !node.vitals.unsealed);
         let without_auto_unseal = self.node_names_where(|node| self.would_stay_sealed(node));
         let describe = |names: &[&str], singular: &str, plural: &str| {
             let names_text = names.join(" and ");
@@ -200,7 +208,7 @@ impl ClusterHealthView {
                 format!("{}.", describe(&sealed, "is sealed", "are sealed")),
             );
         }
-        let damaged = self.node_names_where(|node| node.storage_damage().is_some());
+        let damaged = self.node_names_where(|node| node.vitals.storage_damage.is_some());
         if !damaged.is_empty() {
             let storage = describe(&damaged, "has damaged storage", "have damaged storage");
             return (Severity::Error, format!("{storage}."));
@@ -246,31 +254,23 @@ impl ClusterHealthView {
     }
 
     fn render_alerts(&self) -> Markup {
-        let failure_tolerance = self
-            .autopilot
-            .as_ref()
-            .and_then(|response| response.field("failure_tolerance").as_u64());
         html! {
             @for (name, node) in &self.nodes {
                 @if self.would_stay_sealed(node) {
                     (page::alert(Severity::Warning, &html! {
                         b { "Do not restart " (name) "." } " It would stay sealed ("
-                        (json_field(json_field(&node.vitals, "hsm"), "state")
-                            .as_str()
-                            .unwrap_or_default())
+                        (node.vitals.hsm.state)
                         "). It keeps serving requests with the keys in memory and retries the seal."
                     }))
                 }
-                @if let Some(damage) = node.storage_damage() {
+                @if let Some(damage) = &node.vitals.storage_damage {
                     (page::alert(Severity::Error, &html! {
                         b { "The storage of " (name) " is damaged." }
                         " It is repaired automatically if another node has an intact copy: "
                         (damage)
                     }))
                 }
-                @for seal in json_strings(
-                    json_field(json_field(&node.vitals, "hsm"), "seals_away"),
-                ) {
+                @for seal in &node.vitals.hsm.seals_away {
                     (page::alert(Severity::Warning, &html! {
                         b { (name) " cannot reach the seal " (seal) "." }
                         " Values that it writes in the meantime can be decrypted only with the \
@@ -283,7 +283,7 @@ impl ClusterHealthView {
                     }))
                 }
             }
-            @if failure_tolerance == Some(0) && self.nodes.len() > 1 {
+            @if self.failure_tolerance == Some(0) && self.nodes.len() > 1 {
                 (page::alert(Severity::Warning, &html! {
                     b { "Failure tolerance is 0." }
                     " If another voter fails, the cluster loses quorum."
@@ -296,13 +296,13 @@ impl ClusterHealthView {
         let highest_index = self
             .nodes
             .values()
-            .filter_map(|node| json_field(&node.autopilot_server, "last_index").as_u64())
+            .filter_map(|node| node.autopilot_server.last_index)
             .max()
             .unwrap_or_default();
         let has_zones = self
             .nodes
             .values()
-            .any(|node| json_field(&node.autopilot_server, "redundancy_zone").is_string());
+            .any(|node| node.autopilot_server.redundancy_zone.is_some());
 
         let row = |title: &str, note: &str, cell: &dyn Fn(&NodeHealthView) -> Markup| {
             html! {
@@ -337,37 +337,33 @@ impl ClusterHealthView {
                     (row(
                         "Raft term",
                         "of the last log entry",
-                        &|node| number_or_unknown(json_field(&node.autopilot_server, "last_term")),
+                        &|node| number_or_unknown(node.autopilot_server.last_term),
                     ))
                     (row("Replication lag", "", &|node| render_lag(node, highest_index)))
                     (row("Requests", "last minute", &render_requests))
                     (row("Disk sync latency", "median, 99th percentile", &|node| html! {
-                        (render_latency(
-                            json_field(&node.vitals, "disk"),
-                            "sync_ms",
-                            "slow_sync_ms",
-                        ))
-                        (render_trend(node, "/disk/slow_sync_ms"))
+                        @let DiskVitals { sync_ms, slow_sync_ms, .. } = node.vitals.disk;
+                        (render_latency(node, sync_ms, slow_sync_ms))
+                        (render_trend(node, "/disk/slow_sync_ms", slow_sync_ms))
                     }))
                     (row("HSM call latency", "median, 99th percentile", &|node| html! {
-                        (render_latency(json_field(&node.vitals, "hsm"), "call_ms", "slow_call_ms"))
-                        (render_trend(node, "/hsm/slow_call_ms"))
+                        @let HsmVitals { call_ms, slow_call_ms, .. } = node.vitals.hsm;
+                        (render_latency(node, call_ms, slow_call_ms))
+                        (render_trend(node, "/hsm/slow_call_ms", slow_call_ms))
                     }))
                     (row("Memory", "", &|node| html! {
-                        @if let Some(bytes) = json_field(&node.vitals, "memory_bytes").as_u64() {
+                        @if let Some(bytes) = node.vitals.memory_bytes {
                             (text::format_number(bytes >> 20)) " MiB"
                         }
                     }))
                     (row("Disk used", "", &render_disk_usage))
-                    (row("Version", "", &|node| html! { (node_field(node, "version")) }))
+                    (row("Version", "", &|node| html! { (node.version()) }))
                     @if has_zones {
-                        (row("Zone", "", &|node| html! { (node_field(node, "redundancy_zone")) }))
+                        (row("Zone", "", &|node| html! {
+                            (node.autopilot_server.redundancy_zone.as_deref().unwrap_or("–"))
+                        }))
                     }
-                    (row("Started", "", &|node| html! {
-                        (text::render_time(
-                            json_field(&node.vitals, "started").as_str().unwrap_or_default(),
-                        ))
-                    }))
+                    (row("Started", "", &|node| text::render_time(&node.vitals.started)))
                     tr {
                         th scope="row" { "Actions" }
                         @for (name, _) in &self.nodes {
@@ -387,16 +383,13 @@ impl ClusterHealthView {
 
     /// Renders the progress of an upgrade, if one is running.
     fn render_upgrade(&self) -> Markup {
-        let info = self
-            .autopilot
-            .as_ref()
-            .map_or(&Value::Null, |response| response.field("upgrade_info"));
-        let status = json_field(info, "status").as_str().unwrap_or_default();
-        let versions: std::collections::BTreeSet<&str> =
-            self.nodes.values().map(upgrade_version).collect();
-        let target = json_field(info, "target_version")
-            .as_str()
-            .unwrap_or_default();
+        let status = self.upgrade.status.as_str();
+        let target = self.upgrade.target_version.as_str();
+        let versions: BTreeSet<&str> = self
+            .nodes
+            .values()
+            .map(NodeHealthView::upgrade_version)
+            .collect();
         let is_in_progress = !target.is_empty()
             && (versions.len() > 1 || !matches!(status, "" | "idle" | "disabled"));
 
@@ -420,13 +413,13 @@ impl ClusterHealthView {
                     }
                     ol.steps.after {
                         @for (name, node) in &self.nodes {
-                            @let is_new = upgrade_version(node) == target;
+                            @let is_new = node.upgrade_version() == target;
                             li class=[is_new.then_some("done")] {
                                 b { (name) }
                                 @if is_new {
                                     "Upgraded"
                                 } @else {
-                                    "Running " (upgrade_version(node))
+                                    "Running " (node.upgrade_version())
                                 }
                             }
                         }
@@ -437,16 +430,9 @@ impl ClusterHealthView {
     }
 
     fn render_hsm(&self) -> Markup {
-        let responding_nodes = || self.nodes.iter().filter(|(_, node)| node.has_responded());
-        let hsm_field = |node: &NodeHealthView, name: &str| {
-            json_field(json_field(&node.vitals, "hsm"), name).clone()
-        };
-        let calls: u64 = responding_nodes()
-            .filter_map(|(_, node)| hsm_field(node, "calls").as_u64())
-            .sum();
-        let failed: u64 = responding_nodes()
-            .filter_map(|(_, node)| hsm_field(node, "failed").as_u64())
-            .sum();
+        let responding_nodes = self.nodes.iter().filter(|(_, node)| node.has_responded);
+        let calls: u64 = self.nodes.values().map(|node| node.vitals.hsm.calls).sum();
+        let failed: u64 = self.nodes.values().map(|node| node.vitals.hsm.failed).sum();
 
         html! {
             section #hsm {
@@ -470,15 +456,15 @@ impl ClusterHealthView {
                         (text::format_number(calls)) " in the last minute"
                         @if failed > 0 { ", " b.act { (text::format_number(failed)) " failed" } }
                     }
-                    @for (name, node) in responding_nodes() {
+                    @for (name, node) in responding_nodes {
                         dt { (name) }
                         dd {
-                            @if node.can_auto_unseal() {
+                            @if node.vitals.hsm.available {
                                 "Healthy"
-                            } @else if node.is_unsealed() && !self.would_stay_sealed(node) {
-                                (hsm_field(node, "state").as_str().unwrap_or_default())
+                            } @else if node.vitals.unsealed && !self.would_stay_sealed(node) {
+                                (node.vitals.hsm.state)
                             } @else {
-                                b.look { (hsm_field(node, "state").as_str().unwrap_or_default()) }
+                                b.look { (node.vitals.hsm.state) }
                             }
                         }
                     }
@@ -488,11 +474,6 @@ impl ClusterHealthView {
     }
 
     fn render_encryption_at_rest(&self, user: &ConsoleUser) -> Markup {
-        let key_field = |name: &str| {
-            self.key_status
-                .as_ref()
-                .map_or(&Value::Null, |response| response.field(name))
-        };
         let mounts = user
             .secrets_engines
             .iter()
@@ -518,12 +499,11 @@ impl ClusterHealthView {
                         }
                     }
                 }
-                @if let Some(encryptions) = key_field("encryptions").as_u64() {
+                @if let Some(key) = &self.key_status {
                     p.soft.small.after {
-                        "The barrier key of term " (key_field("term")) " has encrypted "
-                        (text::format_number(encryptions)) " values since "
-                        (text::render_time(key_field("install_time").as_str().unwrap_or_default()))
-                        "."
+                        "The barrier key of term " (key.term) " has encrypted "
+                        (text::format_number(key.encryptions)) " values since "
+                        (text::render_time(&key.install_time)) "."
                     }
                 }
             }
@@ -531,25 +511,9 @@ impl ClusterHealthView {
     }
 }
 
-/// A string field of the node's own report, or else of the leader's.
-fn node_field<'n>(node: &'n NodeHealthView, name: &str) -> &'n str {
-    let reported = json_field(&node.vitals, name).as_str();
-    reported
-        .or_else(|| json_field(&node.autopilot_server, name).as_str())
-        .unwrap_or("–")
-}
-
-/// The version that the leader uses to move votes during an upgrade.
-fn upgrade_version(node: &NodeHealthView) -> &str {
-    let reported = json_field(&node.autopilot_server, "upgrade_version")
-        .as_str()
-        .filter(|version| !version.is_empty());
-    reported.unwrap_or_else(|| node_field(node, "version"))
-}
-
-fn number_or_unknown(value: &Value) -> Markup {
+fn number_or_unknown(value: Option<u64>) -> Markup {
     html! {
-        @if let Some(value) = value.as_u64() {
+        @if let Some(value) = value {
             (text::format_number(value))
         } @else {
             span.soft { "unknown" }
@@ -558,26 +522,26 @@ fn number_or_unknown(value: &Value) -> Markup {
 }
 
 fn render_requests(node: &NodeHealthView) -> Markup {
-    let errors = json_field(&node.vitals, "errors")
-        .as_u64()
-        .unwrap_or_default();
+    let NodeVitals {
+        requests, errors, ..
+    } = node.vitals;
     html! {
-        (number_or_unknown(json_field(&node.vitals, "requests")))
+        (number_or_unknown(requests))
         @if errors > 0 { " " span.look.small { (text::format_number(errors)) " failed" } }
-        (render_trend(node, "/requests"))
+        (render_trend(node, "/requests", requests))
     }
 }
 
-/// An empty chart, in which the script plots the metric at `pointer` since the page was opened.
-fn render_trend(node: &NodeHealthView, pointer: &str) -> Markup {
-    let value = node
-        .vitals
-        .pointer(pointer)
-        .and_then(Value::as_f64)
-        .unwrap_or_default();
+/// An empty chart, in which the script plots the values of `metric` since the page was opened.
+fn render_trend(
+    node: &NodeHealthView,
+    metric: &str,
+    value: Option<impl Render + Default>,
+) -> Markup {
+    let name = node.vitals.name.as_deref().unwrap_or("–");
     html! {
-        @if node.has_responded() {
-            svg.line data-trend={ (node_field(node, "name")) (pointer) } data-value=(value)
+        @if node.has_responded {
+            svg.line data-trend={ (name) (metric) } data-value=(value.unwrap_or_default())
                 viewBox="0 0 100 10" preserveAspectRatio="none" aria-hidden="true"
             {
                 polyline {}
@@ -588,7 +552,7 @@ fn render_trend(node: &NodeHealthView, pointer: &str) -> Markup {
 
 fn render_auto_unseal(node: &NodeHealthView) -> Markup {
     html! {
-        @match (node.has_responded(), node.can_auto_unseal()) {
+        @match (node.has_responded, node.vitals.hsm.available) {
             (false, _) => span.soft { "unknown" },
             (true, true) => b.sound { "Yes" },
             (true, false) => b.look { "No" },
@@ -597,12 +561,11 @@ fn render_auto_unseal(node: &NodeHealthView) -> Markup {
 }
 
 fn render_lag(node: &NodeHealthView, highest_index: u64) -> Markup {
-    let entries = json_field(&node.autopilot_server, "last_index")
-        .as_u64()
+    let entries = node
+        .autopilot_server
+        .last_index
         .map(|index| highest_index.saturating_sub(index));
-    let last_contact = json_field(&node.autopilot_server, "last_contact")
-        .as_str()
-        .unwrap_or_default();
+    let last_contact = &node.autopilot_server.last_contact;
     html! {
         @match entries {
             _ if node.is_leader() => span.soft { "leader" },
@@ -631,34 +594,27 @@ fn round_go_duration(duration: &str) -> String {
     }
 }
 
-/// Renders the median and the 99th percentile. `median` and `p99` name their fields in `metrics`.
-fn render_latency(metrics: &Value, median: &str, p99: &str) -> Markup {
-    let format_latency = |name| {
-        json_field(metrics, name).as_f64().map(|ms| {
-            if ms < 10.0 {
-                format!("{ms:.1} ms")
-            } else {
-                format!("{ms:.0} ms")
-            }
-        })
+/// Renders the median and the 99th percentile of one of the node's latencies.
+fn render_latency(node: &NodeHealthView, median_ms: Option<f64>, p99_ms: Option<f64>) -> Markup {
+    let format_latency = |ms: f64| {
+        if ms < 10.0 {
+            format!("{ms:.1} ms")
+        } else {
+            format!("{ms:.0} ms")
+        }
     };
     html! {
-        @match (format_latency(median), format_latency(p99)) {
+        @match (median_ms.map(format_latency), p99_ms.map(format_latency)) {
             (Some(median), Some(p99)) => { (median) " " span.soft { (p99) } },
-            _ if metrics.is_null() => span.soft { "unknown" },
+            _ if !node.has_responded => span.soft { "unknown" },
             _ => span.soft { "no recent data" },
         }
     }
 }
 
 fn render_disk_usage(node: &NodeHealthView) -> Markup {
-    let bytes = |name| {
-        json_field(json_field(&node.vitals, "disk"), name)
-            .as_u64()
-            .unwrap_or_default()
-    };
-    let free = bytes("free_bytes");
-    let size = bytes("size_bytes");
+    let free = node.vitals.disk.free_bytes;
+    let size = node.vitals.disk.size_bytes;
     if size == 0 {
         return html! { span.soft { "unknown" } };
     }
@@ -678,26 +634,22 @@ fn render_disk_usage(node: &NodeHealthView) -> Markup {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn health(nodes: &[(&str, bool, bool, bool, bool)]) -> ClusterHealthView {
         let nodes = nodes.iter().map(|(name, answers, serves, leads, hsm)| {
-            let vitals = json!({ "unsealed": serves, "leads": leads, "hsm": { "available": hsm } });
-            let node = NodeHealthView {
-                vitals: if *answers { vitals } else { Value::Null },
+            let mut node = NodeHealthView {
+                has_responded: *answers,
                 ..NodeHealthView::default()
             };
+            node.vitals.unsealed = *serves;
+            node.vitals.leads = *leads;
+            node.vitals.hsm.available = *hsm;
             ((*name).to_owned(), node)
         });
         ClusterHealthView {
             nodes: nodes.collect(),
-            autopilot: None,
-            key_status: None,
-            cluster_name: String::new(),
-            seal_type: String::new(),
-            now_ms: 0,
+            ..ClusterHealthView::default()
         }
     }
 

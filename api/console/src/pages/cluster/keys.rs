@@ -2,10 +2,13 @@
 
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{
-    client::api::{ApiResponse, json_field, json_str, json_strings},
+    client::{
+        api::ApiResponse,
+        responses::seal::{RewrapStatus, SealBackendStatus, SealKeyStatus},
+    },
     layout::{
         page::{self, NavigationArea, Severity, live_region},
         text,
@@ -166,30 +169,25 @@ async fn render_page(user: &ConsoleUser, notice: &Markup) -> PageResult {
 /// Renders the live region of the page.
 pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
     let (keys, seals) = tokio::join!(user.get(REWRAP_PATH), user.get("sys/seal-backend-status"));
-    let keys = user.require_success(keys)?;
-    let heading = match (
-        keys.field("fully_wrapped") == true,
-        keys.field("is_running") == true,
-    ) {
+    let keys: RewrapStatus = user.require_success(keys)?.parse_data()?;
+    let heading = match (keys.fully_wrapped, keys.is_running) {
         (true, _) => "All data is encrypted with the current keys.",
         (false, true) => "Values are being re-encrypted.",
         (false, false) => "A key rotation is in progress.",
     };
-    let is_prepared =
-        array_items(keys.field("seal_keys")).any(|key| json_field(key, "state") == "prepared");
-    let nodes_behind = json_strings(keys.field("nodes_behind"));
+    let is_prepared = keys.seal_keys.iter().any(|key| key.state == "prepared");
 
     Ok(html! {
         div.head {
             div {
                 h1 { (heading) }
-                @if keys.field("fully_wrapped") != true {
+                @if !keys.fully_wrapped {
                     p { "Do not remove a seal until it has finished." }
                 }
             }
         }
         (page::warnings(&seals.body))
-        @if let Some(reason) = keys.field("waits_for").as_str() {
+        @if let Some(reason) = &keys.waits_for {
             (page::alert(Severity::Warning, &html! {
                 b {
                     (if is_prepared { "The new key is not active yet. " } else { "Not finished. " })
@@ -197,34 +195,26 @@ pub(super) async fn render_key_status(user: &ConsoleUser) -> Result<Markup, Earl
                 (page::inline_code(reason))
             }))
         }
-        @if !nodes_behind.is_empty() {
+        @if !keys.nodes_behind.is_empty() {
             (page::alert(Severity::Warning, &html! {
                 b { "Nodes that still unseal with an old key: " }
-                (nodes_behind.join(", "))
+                (keys.nodes_behind.join(", "))
             }))
         }
-        @if let Some(time) = keys.field("break_glass_used").as_str() {
+        @if let Some(time) = &keys.break_glass_used {
             (page::alert(Severity::Warning, &html! {
                 "The break-glass key was used on " (text::render_time(time)) "."
             }))
         }
-        (render_seal_keys(&keys, &seals))
+        (render_seal_keys(&keys, &seals.parse_body()?))
         div.split.even { (render_rewrap_status(&keys)) (render_barrier_keys(&keys)) }
     })
 }
 
-fn array_items(value: &Value) -> impl DoubleEndedIterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
-}
-
-fn format_count_field(object: &Value, name: &str) -> String {
-    text::format_number(json_field(object, name).as_u64().unwrap_or_default())
-}
-
-fn render_seal_keys(keys: &ApiResponse, seals: &ApiResponse) -> Markup {
+fn render_seal_keys(keys: &RewrapStatus, seals: &SealBackendStatus) -> Markup {
     let is_unavailable = |name: &str| {
-        array_items(json_field(&seals.body, "backends"))
-            .any(|seal| json_field(seal, "name") == name && json_field(seal, "healthy") == false)
+        let mut backends = seals.backends.iter();
+        backends.any(|seal| seal.name == name && seal.healthy == Some(false))
     };
     html! {
         section #seal-keys {
@@ -240,16 +230,16 @@ fn render_seal_keys(keys: &ApiResponse, seals: &ApiResponse) -> Markup {
                     }
                 }
                 tbody {
-                    @for key in array_items(keys.field("seal_keys")).rev() {
+                    @for key in keys.seal_keys.iter().rev() {
                         tr {
-                            td { (json_field(key, "version")) }
+                            td { (key.version) }
                             td.path {
-                                (json_str(key, "seal")) " " span.soft { (json_str(key, "label")) }
+                                (key.seal) " " span.soft { (key.label) }
                                 (render_destroy_verdict(key))
                             }
                             td {
-                                @match json_str(key, "state") {
-                                    _ if is_unavailable(json_str(key, "seal")) => {
+                                @match key.state.as_str() {
+                                    _ if is_unavailable(&key.seal) => {
                                         b.look { "Unavailable" }
                                     }
                                     "active" => b.sound { "Active" },
@@ -258,10 +248,10 @@ fn render_seal_keys(keys: &ApiResponse, seals: &ApiResponse) -> Markup {
                                 }
                             }
                             td.num {
-                                @if json_field(key, "values").is_null() {
-                                    span.soft { "not counted" }
+                                @if let Some(values) = key.values {
+                                    (text::format_number(values))
                                 } @else {
-                                    (format_count_field(key, "values"))
+                                    span.soft { "not counted" }
                                 }
                             }
                         }
@@ -279,51 +269,49 @@ fn render_seal_keys(keys: &ApiResponse, seals: &ApiResponse) -> Markup {
 }
 
 /// Renders whether a key may be destroyed and, if not, why.
-fn render_destroy_verdict(key: &Value) -> Markup {
+fn render_destroy_verdict(key: &SealKeyStatus) -> Markup {
     html! {
-        @if json_field(key, "may_destroy") == true {
+        @if key.may_destroy {
             div { b.sound { "May be destroyed" } }
-        } @else if json_field(key, "state") != "active" {
+        } @else if key.state != "active" {
             div { b.look { "Must be kept" } }
-            @for reason in array_items(json_field(key, "reasons")) {
-                div.soft { (page::inline_code(json_str(reason, "message"))) }
+            @for reason in &key.reasons {
+                div.soft { (page::inline_code(&reason.message)) }
             }
         }
     }
 }
 
-fn render_rewrap_status(keys: &ApiResponse) -> Markup {
-    let entries = keys.field("entries");
-    let is_running = keys.field("is_running") == true;
-    let ended = keys.field("ended").as_str();
+fn render_rewrap_status(keys: &RewrapStatus) -> Markup {
+    let entries = &keys.entries;
     html! {
         section #rewrap {
             h2 { "Rewrap" }
             dl.facts {
                 dt { "Status" }
                 dd {
-                    @match (is_running, ended) {
+                    @match (keys.is_running, &keys.ended) {
                         (true, _) => b.look { "Running" },
                         (false, Some(_)) => "Finished",
                         (false, None) => "Not running",
                     }
                 }
-                @if let Some(started) = keys.field("started").as_str() {
+                @if let Some(started) = &keys.started {
                     dt { "Started" } dd { (text::render_time(started)) }
                 }
-                @if let (false, Some(ended)) = (is_running, ended) {
+                @if let (false, Some(ended)) = (keys.is_running, &keys.ended) {
                     dt { "Finished" } dd { (text::render_time(ended)) }
                 }
-                dt { "Values scanned" } dd { (format_count_field(entries, "processed")) }
-                dt { "Re-encrypted" } dd { (format_count_field(entries, "succeeded")) }
-                @if json_field(entries, "failed") != 0 {
-                    dt { "Failed" } dd { b.act { (format_count_field(entries, "failed")) } }
+                dt { "Values scanned" } dd { (text::format_number(entries.processed)) }
+                dt { "Re-encrypted" } dd { (text::format_number(entries.succeeded)) }
+                @if entries.failed != 0 {
+                    dt { "Failed" } dd { b.act { (text::format_number(entries.failed)) } }
                 }
-                @for value in array_items(keys.field("unreadable")) {
+                @for value in &keys.unreadable {
                     dt { "Unreadable" }
                     dd {
-                        span.path { (json_str(value, "mount")) (json_str(value, "path")) } " "
-                        span.soft { (json_str(value, "error")) }
+                        span.path { (value.mount) (value.path) } " "
+                        span.soft { (value.error) }
                     }
                 }
             }
@@ -331,7 +319,7 @@ fn render_rewrap_status(keys: &ApiResponse) -> Markup {
     }
 }
 
-fn render_barrier_keys(keys: &ApiResponse) -> Markup {
+fn render_barrier_keys(keys: &RewrapStatus) -> Markup {
     html! {
         section #barrier-keys {
             h2 { "Barrier keys" }
@@ -345,12 +333,12 @@ fn render_barrier_keys(keys: &ApiResponse) -> Markup {
                     }
                 }
                 tbody {
-                    @for key in array_items(keys.field("barrier_keys")).rev() {
+                    @for key in keys.barrier_keys.iter().rev() {
                         tr {
-                            td { (json_field(key, "term")) }
-                            td { (text::render_time(json_str(key, "install_time"))) }
+                            td { (key.term) }
+                            td { (text::render_time(&key.install_time)) }
                             td {
-                                @if json_field(key, "active") == true {
+                                @if key.active {
                                     b.sound { "Active" }
                                 } @else {
                                     "Decrypt only"

@@ -2,10 +2,10 @@
 
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{
-    client::api::{ApiResponse, json_field},
+    client::responses::cluster::{IrrevocableLeases, LeaseLookup},
     layout::{
         page::{self, NavigationArea, Severity},
         text::{self, pluralize, with_query},
@@ -45,7 +45,7 @@ pub(crate) async fn list_leases(user: ConsoleUser, QueryParams(query): QueryPara
 
     let content = html! {
         (super::render_cluster_tabs(&user, "Leases"))
-        (render_irrevocable_leases(&irrevocable))
+        (render_irrevocable_leases(&irrevocable.parse_data()?))
         div.head {
             @if prefix.is_empty() {
                 h1 { "Leases" }
@@ -81,34 +81,18 @@ pub(crate) async fn list_leases(user: ConsoleUser, QueryParams(query): QueryPara
 }
 
 /// An alert about expired leases that could not be revoked.
-fn render_irrevocable_leases(irrevocable: &ApiResponse) -> Markup {
-    let lease_count = irrevocable
-        .field("lease_count")
-        .as_u64()
-        .unwrap_or_default();
-    let leases = irrevocable.field("leases").as_array().into_iter().flatten();
-    let string_field = |lease: &Value, name| {
-        json_field(lease, name)
-            .as_str()
-            .unwrap_or_default()
-            .to_owned()
-    };
+fn render_irrevocable_leases(irrevocable: &IrrevocableLeases) -> Markup {
     html! {
-        @if lease_count > 0 {
+        @if irrevocable.lease_count > 0 {
             (page::alert(Severity::Error, &html! {
                 b {
-                    (pluralize(
-                        usize::try_from(lease_count).unwrap_or(usize::MAX),
-                        "lease has",
-                        "leases have",
-                    ))
+                    (pluralize(irrevocable.lease_count, "lease has", "leases have"))
                     " expired but could not be revoked. "
                 }
                 "The credentials may still be valid. The server keeps retrying the revocation."
-                @for lease in leases.take(10) {
+                @for lease in irrevocable.leases.iter().take(10) {
                     br;
-                    span.path { (string_field(lease, "lease_id")) } ": "
-                    (string_field(lease, "error"))
+                    span.path { (lease.lease_id) } ": " (lease.error)
                 }
             }))
         }
@@ -119,24 +103,23 @@ async fn show_lease(user: &ConsoleUser, id: &str) -> PageResult {
     let response = user
         .post("sys/leases/lookup", &json!({ "lease_id": id }))
         .await;
-    let response = user.require_success(response)?;
+    let lease: LeaseLookup = user.require_success(response)?.parse_data()?;
     let capabilities = user.capabilities_at(&["sys/leases/revoke"]).await;
-    let string_field = |name| response.field(name).as_str().unwrap_or_default();
     let content = html! {
         (super::render_cluster_tabs(user, "Leases"))
         div.head { (page::breadcrumb(&ancestor_links(id), last_segment(id))) }
         dl.facts {
-            dt { "Issued" } dd { (text::render_time(string_field("issue_time"))) }
+            dt { "Issued" } dd { (text::render_time(&lease.issue_time)) }
             dt { "Expires" }
             dd {
-                @if string_field("expire_time").is_empty() {
+                @if lease.expire_time.is_empty() {
                     "Never"
                 } @else {
-                    (text::render_time(string_field("expire_time")))
+                    (text::render_time(&lease.expire_time))
                 }
             }
             dt { "Renewable" }
-            dd { @if response.field("renewable") == true { "Yes" } @else { "No" } }
+            dd { @if lease.renewable { "Yes" } @else { "No" } }
         }
         form.after method="post" action="/ui/cluster/leases" {
             @if capabilities.allows_write("sys/leases/revoke") {

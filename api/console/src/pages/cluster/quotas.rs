@@ -2,10 +2,9 @@
 
 use futures_util::future::join_all;
 use maud::html;
-use serde_json::Value;
 
 use crate::{
-    client::api::ApiResponse,
+    client::{api::ApiResponse, responses::cluster::Quota},
     layout::{
         page::NavigationArea,
         text::{format_number, format_rounded_duration},
@@ -32,22 +31,20 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
         let reads = names
             .iter()
             .map(async |name| user.get(&format!("sys/quotas/{kind}/{name}")).await);
-        let quotas: Vec<ApiResponse> = join_all(reads).await;
+        let responses = join_all(reads).await;
+        let quotas: Vec<Quota> = responses
+            .iter()
+            .map(ApiResponse::parse_data)
+            .collect::<Result<_, _>>()?;
         tables.push((kind, title, empty_message, names, quotas));
     }
 
-    let limit = |response: &ApiResponse| {
-        let format_count = |value: &Value| value.as_u64().map(format_number);
-        let leases =
-            format_count(response.field("max_leases")).map(|limit| format!("{limit} leases"));
-        leases.unwrap_or_else(|| {
-            let interval_seconds = response.field("interval").as_u64().unwrap_or(1);
-            format!(
-                "{} requests per {}",
-                response.field("rate").as_f64().unwrap_or_default(),
-                format_rounded_duration(interval_seconds)
-            )
-        })
+    let limit = |quota: &Quota| match quota.max_leases {
+        Some(max_leases) => format!("{} leases", format_number(max_leases)),
+        None => {
+            let interval = format_rounded_duration(quota.interval.unwrap_or(1));
+            format!("{} requests per {interval}", quota.rate)
+        }
     };
 
     let capabilities = user
@@ -73,7 +70,7 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
                                 }
                             }
                             tbody {
-                                @for (name, response) in names.iter().zip(quotas) {
+                                @for (name, quota) in names.iter().zip(quotas) {
                                     tr {
                                         td.path {
                                             a href=(endpoints::explorer_url(
@@ -83,12 +80,10 @@ pub(crate) async fn list_quotas(user: ConsoleUser) -> PageResult {
                                             }
                                         }
                                         td.path {
-                                            @let path = response.field("path")
-                                                .as_str()
-                                                .unwrap_or_default();
+                                            @let path = &quota.path;
                                             @if path.is_empty() { "all paths" } @else { (path) }
                                         }
-                                        td { (limit(response)) }
+                                        td { (limit(quota)) }
                                     }
                                 }
                             }

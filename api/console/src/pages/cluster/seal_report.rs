@@ -3,10 +3,11 @@
 use std::time::{Duration, Instant};
 
 use maud::{Markup, html};
-use serde_json::Value;
 
 use crate::{
-    client::api::{json_field, json_str, json_strings},
+    client::responses::seal::{
+        KeyAttributes, MountReport, ProtectionGroup, ReportedKey, SealReportPage,
+    },
     layout::{
         page::{self, NavigationArea, Severity},
         text,
@@ -22,12 +23,13 @@ pub(super) const TITLE: &str = "Seal report";
 /// Load balancers commonly end a request after a minute.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(50);
 const PROTECTION_COLUMNS: [&str; 4] = ["Values", "Layer", "Mechanism", "Key"];
-const KEY_ATTRIBUTES: [(&str, &str); 5] = [
-    ("Sensitive", "sensitive"),
-    ("Always sensitive", "always_sensitive"),
-    ("Extractable", "extractable"),
-    ("Never extractable", "never_extractable"),
-    ("Local", "local"),
+type ReadAttribute = fn(&KeyAttributes) -> Option<bool>;
+const KEY_ATTRIBUTES: [(&str, ReadAttribute); 5] = [
+    ("Sensitive", |key| key.sensitive),
+    ("Always sensitive", |key| key.always_sensitive),
+    ("Extractable", |key| key.extractable),
+    ("Never extractable", |key| key.never_extractable),
+    ("Local", |key| key.local),
 ];
 
 /// `/ui/cluster/seal-report`
@@ -51,26 +53,24 @@ pub(crate) async fn show_seal_report(user: ConsoleUser) -> PageResult {
 }
 
 /// Reads all pages of the report; `None` if [`REPORT_TIMEOUT`] passes before the last one.
-async fn fetch_report_pages(user: &ConsoleUser) -> Result<Option<Vec<Value>>, EarlyResponse> {
+async fn fetch_report_pages(
+    user: &ConsoleUser,
+) -> Result<Option<Vec<SealReportPage>>, EarlyResponse> {
     let started = Instant::now();
     let mut pages = Vec::new();
     let mut cursor = String::new();
     while started.elapsed() < REPORT_TIMEOUT {
         let response =
             user.require_success(user.get_with_query(PATH, &[("cursor", &cursor)]).await)?;
-        pages.push(json_field(&response.body, "data").clone());
-        match response.field("next_cursor").as_str() {
-            Some(next) => next.clone_into(&mut cursor),
+        let mut page: SealReportPage = response.parse_data()?;
+        let next_cursor = page.next_cursor.take();
+        pages.push(page);
+        match next_cursor {
+            Some(next) => cursor = next,
             None => return Ok(Some(pages)),
         }
     }
     Ok(None)
-}
-
-fn array_field<'v>(object: &'v Value, name: &str) -> &'v [Value] {
-    json_field(object, name)
-        .as_array()
-        .map_or(&[], Vec::as_slice)
 }
 
 fn render_table(id: &str, title: &str, columns: &[&[&str]], rows: &Markup) -> Markup {
@@ -93,21 +93,12 @@ fn render_table(id: &str, title: &str, columns: &[&[&str]], rows: &Markup) -> Ma
     }
 }
 
-fn render_report(pages: &[Value]) -> Markup {
-    let collect_field = |name| -> Vec<_> {
-        pages
-            .iter()
-            .flat_map(|page| array_field(page, name))
-            .collect()
-    };
-    let mut findings = collect_field("findings");
-    let mut mounts = collect_field("mounts");
-    findings.sort_by_key(|finding| json_str(finding, "subject"));
-    mounts.sort_by_key(|mount| json_str(mount, "path"));
-    let algorithms_title = match pages
-        .last()
-        .and_then(|page| json_field(page, "fips").as_bool())
-    {
+fn render_report(pages: &[SealReportPage]) -> Markup {
+    let mut findings: Vec<_> = pages.iter().flat_map(|page| &page.findings).collect();
+    let mut mounts: Vec<_> = pages.iter().flat_map(|page| &page.mounts).collect();
+    findings.sort_by_key(|finding| &finding.subject);
+    mounts.sort_by_key(|mount| &mount.path);
+    let algorithms_title = match pages.last().map(|page| page.fips) {
         Some(true) => "Algorithms outside the HSM and the FIPS module",
         _ => "Algorithms outside the HSM (this build has no FIPS module)",
     };
@@ -129,16 +120,16 @@ fn render_report(pages: &[Value]) -> Markup {
                 }
             }
         }
-        @for note in collect_field("notes") {
-            (page::alert(Severity::Warning, &page::inline_code(note.as_str().unwrap_or_default())))
+        @for note in pages.iter().flat_map(|page| &page.notes) {
+            (page::alert(Severity::Warning, &page::inline_code(note)))
         }
         @if !findings.is_empty() {
             (render_table("findings", "Findings", &[&["Subject", "Values", "Finding"]], &html! {
                 @for finding in findings {
                     tr {
-                        td.path { b.act { (json_str(finding, "subject")) } }
-                        td.num { (format_value_count(finding)) }
-                        td { (page::inline_code(json_str(finding, "message"))) }
+                        td.path { b.act { (finding.subject) } }
+                        td.num { (finding.values.map(text::format_number).unwrap_or_default()) }
+                        td { (page::inline_code(&finding.message)) }
                     }
                 }
             }))
@@ -148,7 +139,7 @@ fn render_report(pages: &[Value]) -> Markup {
             "Critical security parameters",
             &[&["Parameter"], &PROTECTION_COLUMNS],
             &html! {
-                @for parameter in collect_field("parameters") {
+                @for parameter in pages.iter().flat_map(|page| &page.parameters) {
                     tr { (render_protection_cells(parameter)) }
                 }
             },
@@ -161,7 +152,7 @@ fn render_report(pages: &[Value]) -> Markup {
             "Seal keys",
             &[&["Key", "State", "Mechanism"], &KEY_ATTRIBUTES.map(|(heading, _)| heading)],
             &html! {
-                @for key in collect_field("keys") { (render_key_row(key)) }
+                @for key in pages.iter().flat_map(|page| &page.keys) { (render_key_row(key)) }
             },
         ))
         (render_table(
@@ -169,15 +160,15 @@ fn render_report(pages: &[Value]) -> Markup {
             algorithms_title,
             &[&["Algorithm", "Purpose", "Used by"]],
             &html! {
-                @for algorithm in collect_field("algorithms") {
+                @for algorithm in pages.iter().flat_map(|page| &page.algorithms) {
                     tr {
-                        td { (json_str(algorithm, "name")) }
-                        td { (page::inline_code(json_str(algorithm, "purpose"))) }
+                        td { (algorithm.name) }
+                        td { (page::inline_code(&algorithm.purpose)) }
                         td {
-                            @if array_field(algorithm, "used_by").is_empty() {
+                            @if algorithm.used_by.is_empty() {
                                 "every cluster"
                             } @else {
-                                (json_strings(json_field(algorithm, "used_by")).join(", "))
+                                (algorithm.used_by.join(", "))
                             }
                         }
                     }
@@ -187,29 +178,23 @@ fn render_report(pages: &[Value]) -> Markup {
     }
 }
 
-fn format_value_count(object: &Value) -> String {
-    let count = json_field(object, "values").as_u64();
-    count.map(text::format_number).unwrap_or_default()
-}
-
-fn render_key_name(key: &Value) -> Markup {
+fn render_key_name(key: &ReportedKey) -> Markup {
     html! {
         div {
-            span.path { (json_str(key, "label")) }
-            div.soft { (json_str(key, "seal")) ", version " (json_field(key, "version")) }
+            span.path { (key.label) }
+            div.soft { (key.seal) ", version " (key.version) }
         }
     }
 }
 
 /// The contents of a group of values, and the columns of [`PROTECTION_COLUMNS`].
-fn render_protection_cells(group: &Value) -> Markup {
-    let layer = json_str(group, "layer");
-    let required = json_str(group, "required_layer");
+fn render_protection_cells(group: &ProtectionGroup) -> Markup {
+    let (layer, required) = (&group.layer, &group.required_layer);
     html! {
-        td { (json_str(group, "contents")) }
-        td.num { (format_value_count(group)) }
+        td { (group.contents) }
+        td.num { (text::format_number(group.values)) }
         td {
-            @if json_field(group, "ok") == true {
+            @if group.ok {
                 (layer)
             } @else {
                 b.act { (layer) }
@@ -218,22 +203,22 @@ fn render_protection_cells(group: &Value) -> Markup {
                 }
             }
         }
-        td { (json_str(group, "mechanism")) }
+        td { (group.mechanism) }
         td {
-            @for key in array_field(group, "keys") { (render_key_name(key)) }
-            @if let Some(term) = json_field(group, "barrier_key_term").as_u64() {
+            @for key in &group.keys { (render_key_name(key)) }
+            @if let Some(term) = group.barrier_key_term {
                 "barrier key, term " (term)
             }
         }
     }
 }
 
-fn render_mount_rows(mount: &Value) -> Markup {
-    let groups = array_field(mount, "groups");
+fn render_mount_rows(mount: &MountReport) -> Markup {
+    let groups = &mount.groups;
     let name = html! {
         th scope="row" rowspan=(groups.len().max(1)) {
-            span.path { (json_str(mount, "path")) } " " span.soft { (json_str(mount, "type")) }
-            @if let Some(state) = json_field(mount, "state").as_str() { div { b.look { (state) } } }
+            span.path { (mount.path) } " " span.soft { (mount.r#type) }
+            @if let Some(state) = &mount.state { div { b.look { (state) } } }
         }
     };
     html! {
@@ -244,16 +229,16 @@ fn render_mount_rows(mount: &Value) -> Markup {
     }
 }
 
-fn render_key_row(key: &Value) -> Markup {
+fn render_key_row(key: &ReportedKey) -> Markup {
     html! {
         tr {
             td { (render_key_name(key)) }
-            td { (json_str(key, "state")) }
-            td { (json_str(key, "mechanism")) }
-            @if json_field(key, "in_hsm") == true {
-                @for (_, name) in KEY_ATTRIBUTES {
+            td { (key.state) }
+            td { (key.mechanism) }
+            @if key.in_hsm {
+                @for (_, read_attribute) in KEY_ATTRIBUTES {
                     td {
-                        @match json_field(json_field(key, "attributes"), name).as_bool() {
+                        @match read_attribute(&key.attributes) {
                             Some(true) => "Yes",
                             Some(false) => "No",
                             None => span.soft { "unknown" },

@@ -9,6 +9,7 @@ use crate::{
     client::{
         api::{ApiMethod, ApiResponse, ConsoleApi, json_field, json_strings},
         calls, lifecycle,
+        responses::access::TokenLookup,
         session::{ConsoleSession, SessionKind},
     },
     layout::text::{parse_unix_ms, percent_encode_path, with_query},
@@ -163,11 +164,8 @@ pub(super) async fn session_for_borrowed_token(
 
     let lookup =
         calls::send_without_body(api, Some(token), ApiMethod::Get, "auth/token/lookup-self").await;
-    if lookup
-        .field("num_uses")
-        .as_u64()
-        .is_some_and(|uses| uses > 0)
-    {
+    let lookup: TokenLookup = lookup.parse_data()?;
+    if lookup.num_uses > 0 {
         return Err(
             "Tokens with a use limit cannot be used in the console, because each page sends \
              several requests."
@@ -176,11 +174,7 @@ pub(super) async fn session_for_borrowed_token(
     }
 
     let now_ms = api.now_ms();
-    let token_expires_at_ms = lookup
-        .field("expire_time")
-        .as_str()
-        .and_then(parse_unix_ms)
-        .unwrap_or(u64::MAX);
+    let token_expires_at_ms = parse_unix_ms(&lookup.expire_time).unwrap_or(u64::MAX);
     let mut session = new_session(
         token,
         SessionKind::BorrowedToken,

@@ -5,8 +5,9 @@ use maud::{Markup, html};
 use super::{sealed, setup};
 use crate::{
     client::{
-        api::{ApiMethod, ConsoleApi, json_field},
+        api::{ApiMethod, ConsoleApi, MalformedResponse},
         calls,
+        responses::{access::UiMounts, seal::SealStatus},
     },
     layout::{
         page::{self, Severity},
@@ -21,19 +22,18 @@ pub(crate) async fn render_login_page(
     params: &FormParams,
     error: Option<&str>,
 ) -> Markup {
-    let status = calls::send_without_body(api, None, ApiMethod::Get, "sys/seal-status")
-        .await
-        .body;
-    let status_field = |name| json_field(&status, name).as_str().unwrap_or_default();
-    let cluster_name = status_field("cluster_name");
-    if json_field(&status, "initialized") == false {
+    let response = calls::send_without_body(api, None, ApiMethod::Get, "sys/seal-status").await;
+    let Ok(status) = response.parse_body::<SealStatus>() else {
+        return page::malformed_response_page();
+    };
+    let cluster_name = &status.cluster_name;
+    if status.initialized == Some(false) {
         return setup::render_init_page(api, None).await;
     }
-    let is_sealed = json_field(&status, "sealed") == true;
     let content = html! {
         div.split.entry {
             div {
-                @if is_sealed {
+                @if status.sealed {
                     h1 { "This node is sealed" }
                     (sealed::render_unseal_form(&status, error))
                 } @else {
@@ -63,10 +63,10 @@ pub(crate) async fn render_login_page(
                 h2 { "This node" }
                 dl.facts {
                     dt { "State" }
-                    dd { @if is_sealed { b.act { "Sealed" } } @else { "Unsealed" } }
-                    dt { "Version" } dd { (status_field("version")) }
+                    dd { @if status.sealed { b.act { "Sealed" } } @else { "Unsealed" } }
+                    dt { "Version" } dd { (status.version) }
                 }
-                (page::warnings(&status))
+                (page::warnings(&response.body))
             }
         }
     };
@@ -223,14 +223,13 @@ const LOGIN_METHODS: [LoginMethodForm; 9] = [
 async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Markup {
     let mounts =
         calls::send_without_body(api, None, ApiMethod::Get, "sys/internal/ui/mounts").await;
-    let listed_mounts = mounts.field("auth").as_object().into_iter().flatten();
-    let listed_mounts: Vec<(&str, &str)> = listed_mounts
-        .filter_map(|(path, mount)| {
-            Some((
-                path.trim_end_matches('/'),
-                json_field(mount, "type").as_str()?,
-            ))
-        })
+    let Ok(mounts) = mounts.parse_data::<UiMounts>() else {
+        return page::alert(Severity::Error, &html! { (MalformedResponse::MESSAGE) });
+    };
+    let listed_mounts: Vec<(&str, &str)> = mounts
+        .auth
+        .iter()
+        .map(|(path, mount)| (path.trim_end_matches('/'), mount.r#type.as_str()))
         .collect();
 
     let find_listed_mount = |method: &LoginMethodForm| {

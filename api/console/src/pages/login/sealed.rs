@@ -1,21 +1,20 @@
 //! What the login page shows on a sealed node.
 
 use maud::{Markup, html};
-use serde_json::Value;
 
 use crate::{
-    client::api::json_field,
+    client::responses::seal::SealStatus,
     layout::page::{self, Severity},
 };
 
 /// Whether the node with this seal status needs unseal keys from operators.
-pub(crate) fn is_manual_unseal(status: &Value) -> bool {
-    json_field(status, "recovery_seal") == false
+pub(crate) fn is_manual_unseal(status: &SealStatus) -> bool {
+    status.recovery_seal == Some(false)
 }
 
 /// Renders the unseal form, or a notice if the node unseals automatically.
-pub(crate) fn render_unseal_form(status: &Value, error: Option<&str>) -> Markup {
-    let is_migrating = json_field(status, "migration") == true;
+pub(crate) fn render_unseal_form(status: &SealStatus, error: Option<&str>) -> Markup {
+    let is_migrating = status.migration;
     if !is_manual_unseal(status) && !is_migrating {
         return html! {
             p.after {
@@ -25,8 +24,8 @@ pub(crate) fn render_unseal_form(status: &Value, error: Option<&str>) -> Markup 
             }
         };
     }
-    let progress_count = json_field(status, "progress");
-    let threshold = json_field(status, "t");
+    let progress_count = status.progress;
+    let threshold = status.t;
     html! {
         p.after {
             "Unsealing requires " (threshold)

@@ -18,6 +18,7 @@ use crate::{
     client::{
         api::{ApiMethod, ApiResponse, ConsoleApi, json_field, json_strings},
         calls, lifecycle,
+        responses::seal::SealStatus,
         session::{self, ConsoleSession, SessionKind},
     },
     layout::page::{self, Severity},
@@ -60,7 +61,7 @@ struct SetupProgress {
 pub(crate) async fn show_setup(parts: Parts) -> PageResult {
     let api = root_namespace_api(&parts)?;
     let status = calls::send_without_body(&*api, None, ApiMethod::Get, "sys/seal-status").await;
-    if json_field(&status.body, "initialized") == true {
+    if status.parse_body::<SealStatus>()?.initialized == Some(true) {
         return Ok(Redirect::to("/ui/login").into_response());
     }
     Ok(render_init_page(&*api, None).await.into_response())
@@ -71,9 +72,10 @@ pub(crate) async fn render_init_page(
     api: &dyn ConsoleApi,
     error: Option<(&str, &FormParams)>,
 ) -> Markup {
-    let status = calls::send_without_body(api, None, ApiMethod::Get, "sys/seal-status")
-        .await
-        .body;
+    let response = calls::send_without_body(api, None, ApiMethod::Get, "sys/seal-status").await;
+    let Ok(status) = response.parse_body() else {
+        return page::malformed_response_page();
+    };
     let (name, purpose) = share_name_and_purpose(is_manual_unseal(&status));
     let value_or_default = |name: &str, default: &str| {
         error.map_or(default.to_owned(), |(_, form)| form.get(name).to_owned())
@@ -89,7 +91,7 @@ pub(crate) async fn render_init_page(
                     }
                 }
             }
-            (page::warnings(&status))
+            (page::warnings(&response.body))
             @if let Some((reason, _)) = error {
                 (page::alert(Severity::Error, &html! { b { "Initialization failed. " } (reason) }))
             }
@@ -206,7 +208,7 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
     let threshold: usize = form.get("threshold").trim().parse().unwrap_or_default();
 
     let status = calls::send_without_body(api, None, ApiMethod::Get, "sys/seal-status").await;
-    let manual_unseal = is_manual_unseal(&status.body);
+    let manual_unseal = is_manual_unseal(&status.parse_body()?);
     let body = match manual_unseal {
         true => json!({ "secret_shares": key_holders.len(), "secret_threshold": threshold }),
         false => json!({ "recovery_shares": key_holders.len(), "recovery_threshold": threshold }),

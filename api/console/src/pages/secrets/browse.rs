@@ -7,12 +7,14 @@ use std::{
 
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
-use serde_json::Value;
 use strongroom_kit::case::Case as _;
 
 use super::location::SecretLocation;
 use crate::{
-    client::api::{ApiResponse, json_field},
+    client::{
+        api::ApiResponse,
+        responses::engines::{KvList, KvListEntry},
+    },
     layout::{
         page::{self, NavigationArea},
         text,
@@ -153,18 +155,16 @@ fn render_listing(
         _ => {}
     }
 
-    let response = user.require_success(response)?;
-    let key_info = response.field("key_info");
-    let (folders, secrets): (Vec<_>, Vec<_>) = response
-        .keys()
-        .into_iter()
-        .partition(|name| name.ends_with('/'));
+    let KvList { keys, key_info } = user.require_success(response)?.parse_data()?;
+    let (folders, secrets): (Vec<_>, Vec<_>) =
+        keys.into_iter().partition(|name| name.ends_with('/'));
     let summary = format!(
         "{} and {}",
         text::pluralize(folders.len(), "folder", "folders"),
         text::pluralize(secrets.len(), "secret", "secrets")
     );
-    let is_detailed = key_info.is_object();
+    let is_detailed = key_info.is_some();
+    let no_info = KvListEntry::default();
 
     Ok(html! {
         table {
@@ -181,7 +181,8 @@ fn render_listing(
             }
             tbody {
                 @for name in folders.iter().chain(&secrets).take(MAX_ROWS) {
-                    (render_row(location, name, is_detailed.then(|| json_field(key_info, name))))
+                    @let info = key_info.as_ref().map(|all| all.get(name).unwrap_or(&no_info));
+                    (render_row(location, name, info))
                 }
             }
         }
@@ -194,25 +195,14 @@ fn render_listing(
     })
 }
 
-fn render_row(location: &SecretLocation<'_>, name: &str, key_info: Option<&Value>) -> Markup {
+fn render_row(location: &SecretLocation<'_>, name: &str, key_info: Option<&KvListEntry>) -> Markup {
     html! {
         tr {
             td.path { a href=(location.child(name).url()) { (name) } }
             @if let Some(key_info) = key_info {
-                @let owner = json_field(json_field(key_info, "custom_metadata"), "owner")
-                    .as_str()
-                    .unwrap_or_default();
-                td.wide { (owner) }
-                td.num {
-                    @if let Some(version) = json_field(key_info, "current_version").as_u64() {
-                        (version)
-                    }
-                }
-                td.num {
-                    @if let Some(time) = json_field(key_info, "updated_time").as_str() {
-                        (text::render_time(time))
-                    }
-                }
+                td.wide { @if let Some(owner) = key_info.custom_metadata.get("owner") { (owner) } }
+                td.num { @if let Some(version) = key_info.current_version { (version) } }
+                td.num { (text::render_time(&key_info.updated_time)) }
             }
         }
     }

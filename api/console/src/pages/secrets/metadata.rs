@@ -9,11 +9,8 @@ use serde_json::{Map, Value};
 
 use super::{edit, location::SecretLocation};
 use crate::{
-    client::api::ApiResponse,
-    layout::{
-        page::{self, NavigationArea},
-        text,
-    },
+    client::responses::engines::KvMetadata,
+    layout::page::{self, NavigationArea},
     request::{
         baseline::{self, Baseline, FieldEdit, FormSaveError},
         outcome::PageResult,
@@ -39,21 +36,13 @@ struct SecretMetadataForm {
 }
 
 impl SecretMetadataForm {
-    fn from_response(response: &ApiResponse) -> Self {
-        let entries = response.field("custom_metadata").as_object();
-        let entries = entries.into_iter().flatten();
-        let max_versions = response.field("max_versions").as_u64().unwrap_or_default();
-        let delete_version_after = response
-            .field("delete_version_after")
-            .as_str()
-            .unwrap_or("0s");
+    fn from_metadata(metadata: &KvMetadata) -> Self {
+        let delete_version_after = metadata.delete_version_after.as_deref().unwrap_or("0s");
         Self {
-            entries: entries
-                .map(|(key, value)| (key.clone(), text::format_value(value)))
-                .collect(),
-            max_versions: max_versions.to_string(),
+            entries: metadata.custom_metadata.clone().into_iter().collect(),
+            max_versions: metadata.max_versions.to_string(),
             delete_version_after: delete_version_after.to_owned(),
-            cas_required: response.field("cas_required") == true,
+            cas_required: metadata.cas_required,
         }
     }
 
@@ -105,9 +94,10 @@ pub(super) async fn show_metadata_form(
         404 => response,
         _ => user.require_success(response)?,
     };
-    let stored = SecretMetadataForm::from_response(&response);
+    let metadata: KvMetadata = response.parse_data()?;
+    let stored = SecretMetadataForm::from_metadata(&metadata);
     let hidden_inputs = html! {
-        (edit::render_cas_input(response.field("current_metadata_version").as_u64()))
+        (edit::render_cas_input(metadata.current_metadata_version))
         (baseline::render_input(user, stored.canonical_texts()))
     };
     render(user, location, &stored, &hidden_inputs, None)
@@ -149,7 +139,8 @@ async fn write_changes(
         _ => return Err(response.error_message().into()),
     }
 
-    let stored = SecretMetadataForm::from_response(&response);
+    let metadata: KvMetadata = response.parse_data().map_err(String::from)?;
+    let stored = SecretMetadataForm::from_metadata(&metadata);
     let baseline = Baseline::from_form(user, form);
     let mut edits = build_edits(submitted, &stored);
     edits.retain(|edit| baseline.is_edited(edit));
@@ -179,7 +170,7 @@ async fn write_changes(
         );
     }
 
-    let version = response.field("current_metadata_version").as_u64();
+    let version = metadata.current_metadata_version;
     body.insert(
         "metadata_cas".to_owned(),
         version.unwrap_or_default().into(),

@@ -6,7 +6,10 @@ use tokio::join;
 
 use super::location::SecretLocation;
 use crate::{
-    client::api::{ApiResponse, json_field},
+    client::{
+        api::{ApiResponse, MalformedResponse},
+        responses::engines::KvMetadata,
+    },
     layout::{
         page::{self, NavigationArea, Severity},
         text::{self, with_query},
@@ -34,56 +37,40 @@ pub(super) struct SecretVersionSummary {
 }
 
 /// A secret's metadata and versions, without its values.
+#[derive(Default)]
 pub(super) struct SecretVersionHistory {
-    pub(super) metadata: Option<ApiResponse>,
+    pub(super) metadata: Option<KvMetadata>,
     pub(super) versions: Vec<SecretVersionSummary>,
     /// The newest version; 0 if it is unknown.
     pub(super) current_version: u64,
 }
 
 impl SecretVersionHistory {
-    pub(super) async fn load(user: &ConsoleUser, location: &SecretLocation<'_>) -> Self {
+    pub(super) async fn load(
+        user: &ConsoleUser,
+        location: &SecretLocation<'_>,
+    ) -> Result<Self, MalformedResponse> {
         if !location.mount.is_versioned {
-            return Self {
-                metadata: None,
-                versions: Vec::new(),
-                current_version: 0,
-            };
+            return Ok(Self::default());
         }
+        let Some(response) = user.get(&location.api_path("metadata")).await.ok() else {
+            return Ok(Self::default());
+        };
 
-        let metadata = user.get(&location.api_path("metadata")).await.ok();
-        let versions = metadata
-            .as_ref()
-            .and_then(|response| response.field("versions").as_object());
-        let versions = versions
-            .into_iter()
-            .flatten()
-            .filter_map(|(number, version)| {
-                let deletion_time = json_field(version, "deletion_time")
-                    .as_str()
-                    .unwrap_or_default();
-                Some(SecretVersionSummary {
-                    number: number.parse().ok()?,
-                    created_time: json_field(version, "created_time")
-                        .as_str()
-                        .unwrap_or_default()
-                        .to_owned(),
-                    is_deleted: text::parse_unix_ms(deletion_time)
-                        .is_some_and(|time| time <= user.api.now_ms()),
-                    is_destroyed: json_field(version, "destroyed") == true,
-                })
-            });
-        let mut versions: Vec<_> = versions.collect();
-        versions.sort_by_key(|version| std::cmp::Reverse(version.number));
-
-        let current = metadata
-            .as_ref()
-            .and_then(|response| response.field("current_version").as_u64());
-        Self {
-            versions,
-            current_version: current.unwrap_or_default(),
-            metadata,
-        }
+        let metadata: KvMetadata = response.parse_data()?;
+        let newest_first = metadata.versions.iter().rev();
+        let versions = newest_first.map(|(number, version)| SecretVersionSummary {
+            number: *number,
+            created_time: version.created_time.clone(),
+            is_deleted: text::parse_unix_ms(&version.deletion_time)
+                .is_some_and(|time| time <= user.api.now_ms()),
+            is_destroyed: version.destroyed,
+        });
+        Ok(Self {
+            versions: versions.collect(),
+            current_version: metadata.current_version,
+            metadata: Some(metadata),
+        })
     }
 
     pub(super) fn version(&self, number: u64) -> Option<&SecretVersionSummary> {
@@ -249,6 +236,7 @@ pub(super) async fn show_secret(
         read_key_names(user, location, requested_version),
         SecretPermissions::load(user, location)
     );
+    let history = history?;
 
     let revealed_keys: Vec<&str> = query.get_all("show").collect();
     let values = if revealed_keys.is_empty() {
@@ -645,14 +633,14 @@ fn render_metadata(
     let custom_metadata = history
         .metadata
         .as_ref()
-        .and_then(|response| response.field("custom_metadata").as_object());
+        .map(|metadata| &metadata.custom_metadata);
     html! {
         section {
             h2 { "Metadata" }
             dl.facts {
                 dt { "Protection" } dd { (frame::render_protection_badge(user, location.mount)) }
                 @for (name, value) in custom_metadata.into_iter().flatten() {
-                    dt { (name) } dd { (text::format_value(value)) }
+                    dt { (name) } dd { (value) }
                 }
             }
             @if permissions.edit_metadata {

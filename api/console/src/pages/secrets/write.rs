@@ -548,7 +548,7 @@ pub(super) async fn show_confirmation(
     let created_time = match query.get_non_empty(read::CREATED_TIME_INPUT) {
         Some(created_time) => created_time.to_owned(),
         None => {
-            let history = read::SecretVersionHistory::load(user, location).await;
+            let history = read::SecretVersionHistory::load(user, location).await?;
             history
                 .created_time(version.parse().unwrap_or_default())
                 .to_owned()

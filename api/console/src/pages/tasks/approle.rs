@@ -15,7 +15,10 @@ use super::{
     tokens,
 };
 use crate::{
-    client::api::{ApiResponse, json_field, json_str},
+    client::{
+        api::ApiResponse,
+        responses::access::{GeneratedSecretId, RoleId, SecretIdLookup},
+    },
     layout::{
         page::{self, Severity},
         text::{self, with_query},
@@ -138,18 +141,18 @@ async fn render_secret_ids(task: &TaskRequest) -> Result<Markup, EarlyResponse> 
         .await;
     let rows = html! {
         @for (accessor, response) in accessors.iter().zip(&details) {
-            @let data = json_field(&response.body, "data");
+            @let secret_id = response.parse_data::<SecretIdLookup>()?;
             tr {
                 td.path { (accessor) }
-                td { (text::render_time(json_str(data, "creation_time"))) }
+                td { (text::render_time(&secret_id.creation_time)) }
                 td {
-                    @if *json_field(data, "secret_id_ttl") == 0 {
+                    @if secret_id.secret_id_ttl == Some(0) {
                         "Never"
                     } @else {
-                        (text::render_time(json_str(data, "expiration_time")))
+                        (text::render_time(&secret_id.expiration_time))
                     }
                 }
-                td { @if response.is_ok() { (format_remaining_uses(response)) } }
+                td { @if response.is_ok() { (format_remaining_uses(secret_id.secret_id_num_uses)) } }
                 td {
                     @if may_destroy {
                         a href=(with_query(
@@ -186,10 +189,10 @@ async fn look_up_secret_id(task: &TaskRequest, accessor: &str) -> ApiResponse {
         .await
 }
 
-fn format_remaining_uses(secret_id: &ApiResponse) -> String {
-    match secret_id.field("secret_id_num_uses").as_u64() {
-        None | Some(0) => "Unlimited".to_owned(),
-        Some(uses) => text::format_number(uses),
+fn format_remaining_uses(num_uses: u64) -> String {
+    match num_uses {
+        0 => "Unlimited".to_owned(),
+        uses => text::format_number(uses),
     }
 }
 
@@ -198,15 +201,13 @@ async fn show_role_id(task: &TaskRequest) -> PageResult {
     let response = task
         .user
         .require_success(task.get(&role_subpath(task, "role-id")).await)?;
+    let role_id = response
+        .parse_data::<RoleId<'_>>()?
+        .role_id
+        .unwrap_or_default();
     let content = html! {
         dl.facts {
-            dt { "Role ID" }
-            dd {
-                (page::masked_value(
-                    "role ID",
-                    json_str(json_field(&response.body, "data"), "role_id"),
-                ))
-            }
+            dt { "Role ID" } dd { (page::masked_value("role ID", role_id)) }
         }
     };
     task.render_page(
@@ -226,10 +227,8 @@ async fn generate_secret_id(task: &TaskRequest) -> PageResult {
         )
         .await?;
     let role_id = task.get(&role_subpath(task, "role-id")).await;
-    let data = json_field(&response.body, "data");
-    let ttl = json_field(data, "secret_id_ttl")
-        .as_u64()
-        .filter(|ttl| *ttl > 0);
+    let generated: GeneratedSecretId<'_> = response.parse_data()?;
+    let ttl = Some(generated.secret_id_ttl).filter(|ttl| *ttl > 0);
 
     let content = html! {
         (page::alert(Severity::Warning, &html! {
@@ -237,14 +236,14 @@ async fn generate_secret_id(task: &TaskRequest) -> PageResult {
         }))
         (page::warnings(&response.body))
         dl.facts {
-            @if let Some(role_id) = role_id.field("role_id").as_str() {
+            @if let Ok(RoleId { role_id: Some(role_id) }) = role_id.parse_data() {
                 dt { "Role ID" } dd { (page::masked_value("role ID", role_id)) }
             }
-            dt { "Secret ID" } dd { (page::masked_value("secret ID", json_str(data, "secret_id"))) }
-            dt { "Accessor" } dd { (output::render_copyable(json_str(data, "secret_id_accessor"))) }
+            dt { "Secret ID" } dd { (page::masked_value("secret ID", generated.secret_id)) }
+            dt { "Accessor" } dd { (output::render_copyable(generated.secret_id_accessor)) }
             dt { "Valid for" }
             dd { (ttl.map_or_else(|| "No expiry".to_owned(), duration::format_exact)) }
-            dt { "Uses" } dd { (format_remaining_uses(&response)) }
+            dt { "Uses" } dd { (format_remaining_uses(generated.secret_id_num_uses)) }
             dt { "Login path" } dd { (output::render_copyable(&task.api_path("login"))) }
         }
     };

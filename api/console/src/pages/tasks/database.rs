@@ -12,7 +12,10 @@ use super::{
     task::TaskRequest,
 };
 use crate::{
-    client::api::{json_field, json_str},
+    client::{
+        api::{json_field, json_str},
+        responses::engines::DatabaseCredentials,
+    },
     layout::{
         page::{self, Severity},
         text,
@@ -305,7 +308,7 @@ async fn rotate_password(task: &TaskRequest, path: String, consequence: &str) ->
 async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
     resource::require_form(task)?;
     let response = task.user.require_success(task.get(path).await)?;
-    let data = json_field(&response.body, "data");
+    let credentials: DatabaseCredentials<'_> = response.parse_data()?;
     let lease_id = json_str(&response.body, "lease_id");
     let content = html! {
         @if !lease_id.is_empty() {
@@ -315,17 +318,13 @@ async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
         }
         (page::warnings(&response.body))
         dl.facts {
-            dt { "Username" } dd { (output::render_copyable(json_str(data, "username"))) }
-            dt { "Password" } dd { (page::masked_value("password", json_str(data, "password"))) }
+            dt { "Username" } dd { (output::render_copyable(credentials.username)) }
+            dt { "Password" } dd { (page::masked_value("password", credentials.password)) }
             @if lease_id.is_empty() {
                 dt { "Last rotation" }
-                dd { (text::render_time(json_str(data, "last_vault_rotation"))) }
+                dd { (text::render_time(credentials.last_vault_rotation)) }
                 dt { "Next rotation in" }
-                dd {
-                    (text::format_rounded_duration(
-                        json_field(data, "ttl").as_u64().unwrap_or_default(),
-                    ))
-                }
+                dd { (text::format_rounded_duration(credentials.ttl)) }
             } @else {
                 dt { "Valid for" }
                 dd {

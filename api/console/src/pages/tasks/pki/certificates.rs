@@ -11,7 +11,7 @@ use super::{
     x509::{self, CertificateSummary},
 };
 use crate::{
-    client::api::{ApiResponse, json_field, json_str},
+    client::responses::engines::StoredCertificate,
     layout::text::{self, with_query},
     pages::tasks::{confirm::ConfirmationPage, listing, output, task::TaskRequest},
     request::outcome::{EarlyResponse, PageResult},
@@ -97,24 +97,23 @@ fn render_filtered_list(task: &TaskRequest, inventory: &CertificateInventory) ->
     }
 }
 
-/// The addressed certificate, and the response that it came in.
-async fn load(task: &TaskRequest) -> Result<(CertificateSummary, ApiResponse), EarlyResponse> {
+/// The addressed certificate, parsed and as the API returned it.
+async fn load(
+    task: &TaskRequest,
+) -> Result<(CertificateSummary, StoredCertificate), EarlyResponse> {
     let response = task
         .user
         .require_success(task.get(&format!("cert/{}", task.name)).await)?;
-    let certificate =
-        CertificateSummary::parse(json_str(json_field(&response.body, "data"), "certificate"));
-    Ok((certificate.ok_or_else(|| task.not_found())?, response))
+    let stored: StoredCertificate = response.parse_data()?;
+    let certificate = CertificateSummary::parse(&stored.certificate);
+    Ok((certificate.ok_or_else(|| task.not_found())?, stored))
 }
 
 pub(super) async fn show(task: &TaskRequest) -> PageResult {
-    let (certificate, response) = load(task).await?;
-    let data = json_field(&response.body, "data");
-    let pem = json_str(data, "certificate");
-    let revoked_at = json_str(data, "revocation_time_rfc3339");
-    let is_revoked = json_field(data, "revocation_time")
-        .as_u64()
-        .is_some_and(|time| time > 0);
+    let (certificate, stored) = load(task).await?;
+    let pem = &stored.certificate;
+    let revoked_at = &stored.revocation_time_rfc3339;
+    let is_revoked = stored.revocation_time > 0;
     let now_ms = task.user.api.now_ms();
     let may_revoke =
         !is_revoked && certificate.not_after_ms >= now_ms && task.may_write("revoke").await;

@@ -8,7 +8,10 @@ use super::{
     x509::{self, CertificateSummary},
 };
 use crate::{
-    client::api::{ApiResponse, json_field, json_str, json_strings},
+    client::{
+        api::{ApiResponse, json_field, json_str, json_strings},
+        responses::engines::IssuedCertificate,
+    },
     layout::{
         page::{self, Severity},
         text::with_query,
@@ -83,10 +86,9 @@ pub(super) async fn serve(task: &TaskRequest) -> PageResult {
 }
 
 fn render_issued_certificate(task: &TaskRequest, response: &ApiResponse, role: &str) -> PageResult {
-    let data = json_field(&response.body, "data");
-    let pem = json_str(data, "certificate");
-    let private_key = json_str(data, "private_key");
-    let chain = json_strings(json_field(data, "ca_chain")).join("\n");
+    let issued: IssuedCertificate<'_> = response.parse_data()?;
+    let (pem, private_key) = (issued.certificate, issued.private_key);
+    let chain = issued.ca_chain.join("\n");
     // The key must reach the user even if the certificate cannot be parsed.
     let certificate = CertificateSummary::parse(pem).unwrap_or_default();
     let name = certificate.name();

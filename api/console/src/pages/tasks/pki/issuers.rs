@@ -8,7 +8,10 @@ use super::{
     x509::{self, CertificateSummary},
 };
 use crate::{
-    client::api::{json_field, json_str, json_strings},
+    client::{
+        api::{json_field, json_str},
+        responses::engines::IssuerCertificate,
+    },
     pages::tasks::{confirm::ConfirmationPage, output, task::TaskRequest},
     request::outcome::PageResult,
 };
@@ -28,14 +31,10 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
     let response = task
         .user
         .require_success(task.get(&format!("issuer/{}/json", task.name)).await)?;
-    let data = json_field(&response.body, "data");
-    let id = json_str(data, "issuer_id");
-    let pem = json_str(data, "certificate");
+    let issuer: IssuerCertificate = response.parse_data()?;
+    let (id, pem) = (&issuer.issuer_id, &issuer.certificate);
     let certificate = CertificateSummary::parse(pem).ok_or_else(|| task.not_found())?;
-    let chain: Vec<_> = json_strings(json_field(data, "ca_chain"))
-        .into_iter()
-        .map(str::trim)
-        .collect();
+    let chain: Vec<_> = issuer.ca_chain.iter().map(|pem| pem.trim()).collect();
 
     let listed = issuer_list::list_issuers(task).await?;
     let info = json_field(listed.field("key_info"), id);

@@ -1,0 +1,119 @@
+//! Tokens, mounts, capabilities, identities and AppRole.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::nullable::null_as_default;
+
+/// `auth/token/lookup-self`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct TokenLookup {
+    pub(crate) display_name: String,
+    pub(crate) policies: Vec<String>,
+    pub(crate) identity_policies: Vec<String>,
+    #[serde(deserialize_with = "null_as_default")]
+    pub(crate) expire_time: String,
+    pub(crate) num_uses: i64,
+}
+
+/// `sys/internal/ui/mounts`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct UiMounts {
+    pub(crate) auth: BTreeMap<String, MountInfo>,
+    pub(crate) secret: BTreeMap<String, MountInfo>,
+}
+
+/// An entry of [`UiMounts`] or of `sys/auth`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct MountInfo {
+    pub(crate) r#type: String,
+    pub(crate) description: String,
+    #[serde(deserialize_with = "null_as_default")]
+    pub(crate) options: BTreeMap<String, String>,
+    pub(crate) seal_wrap: bool,
+    pub(crate) seal_wrap_state: String,
+}
+
+/// `sys/plugins/catalog`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct PluginCatalog {
+    pub(crate) auth: Vec<String>,
+    pub(crate) secret: Vec<String>,
+}
+
+/// `sys/capabilities/explain`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct CapabilityExplanations {
+    pub(crate) paths: BTreeMap<String, Explanation>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Explanation {
+    pub(crate) capabilities: Vec<String>,
+    pub(crate) decided_by: Vec<ExplainedRule>,
+    pub(crate) passed_over: Vec<ExplainedRule>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct ExplainedRule {
+    pub(crate) policy: String,
+    pub(crate) line: u32,
+}
+
+/// The list of `identity/entity/id` or `identity/group/id`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct IdentityList {
+    pub(crate) key_info: BTreeMap<String, IdentitySummary>,
+}
+
+/// An entity, which has aliases, or a group, which has members.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct IdentitySummary {
+    pub(crate) name: String,
+    pub(crate) aliases: Vec<AliasSummary>,
+    pub(crate) num_member_entities: Option<usize>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct AliasSummary {
+    pub(crate) name: String,
+    pub(crate) mount_path: String,
+}
+
+/// AppRole's `role/{name}/role-id`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct RoleId<'a> {
+    pub(crate) role_id: Option<&'a str>,
+}
+
+/// AppRole's `role/{name}/secret-id`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct GeneratedSecretId<'a> {
+    pub(crate) secret_id: &'a str,
+    pub(crate) secret_id_accessor: &'a str,
+    pub(crate) secret_id_num_uses: u64,
+    pub(crate) secret_id_ttl: u64,
+}
+
+/// AppRole's `role/{name}/secret-id-accessor/lookup`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct SecretIdLookup {
+    pub(crate) creation_time: String,
+    pub(crate) expiration_time: String,
+    pub(crate) secret_id_num_uses: u64,
+    pub(crate) secret_id_ttl: Option<u64>,
+}

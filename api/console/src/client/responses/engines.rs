@@ -1,0 +1,84 @@
+//! The KV, database and PKI secrets engines.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::nullable::null_as_default;
+
+/// KV version 2's `metadata/{path}`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct KvMetadata {
+    pub(crate) cas_required: bool,
+    pub(crate) current_metadata_version: Option<u64>,
+    pub(crate) current_version: u64,
+    #[serde(deserialize_with = "null_as_default")]
+    pub(crate) custom_metadata: BTreeMap<String, String>,
+    pub(crate) delete_version_after: Option<String>,
+    pub(crate) max_versions: u32,
+    pub(crate) versions: BTreeMap<u64, KvVersionMetadata>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct KvVersionMetadata {
+    pub(crate) created_time: String,
+    pub(crate) deletion_time: String,
+    pub(crate) destroyed: bool,
+}
+
+/// The list of a folder. Only that of `detailed-metadata` has `key_info`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct KvList {
+    pub(crate) keys: Vec<String>,
+    pub(crate) key_info: Option<BTreeMap<String, KvListEntry>>,
+}
+
+/// That of a folder has no fields.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct KvListEntry {
+    pub(crate) current_version: Option<u64>,
+    #[serde(deserialize_with = "null_as_default")]
+    pub(crate) custom_metadata: BTreeMap<String, String>,
+    pub(crate) updated_time: String,
+}
+
+/// `static-creds/{name}`, or `creds/{name}`, which has only the username and the password.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct DatabaseCredentials<'a> {
+    pub(crate) username: &'a str,
+    pub(crate) password: &'a str,
+    pub(crate) last_vault_rotation: &'a str,
+    pub(crate) ttl: u64,
+}
+
+/// PKI's `issue/{role}`, or `sign/{role}`, which has no private key.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct IssuedCertificate<'a> {
+    pub(crate) certificate: &'a str,
+    pub(crate) private_key: &'a str,
+    pub(crate) ca_chain: Vec<String>,
+}
+
+/// PKI's `cert/{serial}`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct StoredCertificate {
+    pub(crate) certificate: String,
+    pub(crate) revocation_time: i64,
+    pub(crate) revocation_time_rfc3339: String,
+}
+
+/// PKI's `issuer/{ref}/json`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct IssuerCertificate {
+    pub(crate) issuer_id: String,
+    pub(crate) certificate: String,
+    pub(crate) ca_chain: Vec<String>,
+}

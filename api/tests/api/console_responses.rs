@@ -1,0 +1,83 @@
+//! The fields that the console decodes exist in the API's response schemas. A field that does not would silently have its default.
+
+use serde_json::{Map, Value, json};
+
+use crate::support::lab::Lab;
+
+const DECLARATIONS: [&str; 4] = [
+    include_str!("../../console/src/client/responses/access.rs"),
+    include_str!("../../console/src/client/responses/cluster.rs"),
+    include_str!("../../console/src/client/responses/engines.rs"),
+    include_str!("../../console/src/client/responses/seal.rs"),
+];
+/// The structs whose endpoints declare no response schema.
+const WITHOUT_SCHEMA: [&str; 8] = [
+    "AutopilotServer",
+    "AutopilotState",
+    "AutopilotUpgrade",
+    "IrrevocableLease",
+    "IrrevocableLeases",
+    "IssuedCertificate",
+    "KeyStatus",
+    "UiMounts",
+];
+/// The structs that decode either of two objects, with the field that only the second has.
+const ALTERNATIVE_FIELDS: [(&str, &str); 3] = [
+    ("IdentitySummary", "num_member_entities"),
+    ("NodeVitals", "error"),
+    ("Quota", "max_leases"),
+];
+
+/// Collects the properties of every object that `schema` describes, at any depth.
+fn collect_objects<'v>(schema: &'v Value, objects: &mut Vec<&'v Map<String, Value>>) {
+    objects.extend(schema["properties"].as_object());
+    let members = schema.as_object().into_iter().flat_map(Map::values);
+    for child in members.chain(schema.as_array().into_iter().flatten()) {
+        collect_objects(child, objects);
+    }
+}
+
+/// The name and the field names of each struct in `source`.
+fn parse_structs(source: &str) -> impl Iterator<Item = (&str, Vec<&str>)> {
+    source.split("pub(crate) struct ").skip(1).map(|rest| {
+        let name = rest.split([' ', '<']).next().unwrap();
+        let fields = rest.split("pub(crate) ").skip(1);
+        let fields = fields.map(|field| field.split_once(':').unwrap().0.trim_start_matches("r#"));
+        (name, fields.collect())
+    })
+}
+
+#[tokio::test]
+async fn the_fields_of_each_struct_are_in_one_response_schema() {
+    let lab = Lab::new(1).await;
+    for (path, kind) in [
+        ("sys/auth/approle", "approle"),
+        ("sys/mounts/database", "database"),
+        ("sys/mounts/pki", "pki"),
+        ("sys/mounts/versioned", "kv-v2"),
+    ] {
+        lab.set(path, json!({ "type": kind })).await;
+    }
+    let request = "GET sys/internal/specs/openapi";
+    let document = lab.ask(0, request, &lab.root, Value::Null).await.json();
+    let mut objects = Vec::new();
+    for path in document["paths"].as_object().unwrap().values() {
+        for method in ["get", "post"] {
+            collect_objects(&path[method]["responses"], &mut objects);
+        }
+    }
+
+    let structs = DECLARATIONS.into_iter().flat_map(parse_structs);
+    for (name, fields) in structs.filter(|(name, _)| !WITHOUT_SCHEMA.contains(name)) {
+        assert!(!fields.is_empty(), "{name}");
+        let groups: (Vec<_>, Vec<_>) = fields
+            .into_iter()
+            .partition(|field| ALTERNATIVE_FIELDS.contains(&(name, *field)));
+        for group in [groups.0, groups.1] {
+            let is_declared = objects
+                .iter()
+                .any(|object| group.iter().all(|field| object.contains_key(*field)));
+            assert!(is_declared, "{name}: no response has all of {group:?}");
+        }
+    }
+}
