@@ -8,6 +8,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::HeaderMap;
 use quick_cache::sync::Cache;
 use serde::Serialize;
+use strongroom_identity::time::rfc3339;
 use strongroom_kit::{Operation, RequestFields, crypto::Sha256, response::object_to_json_bytes};
 use zeroize::Zeroizing;
 
@@ -314,7 +315,7 @@ impl AuditFormatter<'_> {
                 .and_then(|request_record| request_record.bytes.get(request_record.time.clone()))
             {
                 Some(time) => out.capture_range(|out| out.raw(time)),
-                None => out.capture_range(|out| out.quoted(&format_time(record.time_ms))),
+                None => out.capture_range(|out| out.quoted(&rfc3339(record.time_ms))),
             };
             let kind = if response.is_some() {
                 "response"
@@ -494,7 +495,7 @@ impl AuditFormatter<'_> {
                 out.number("ttl", wrapped.ttl);
                 out.text("token", &self.hash_secret(wrapped.token));
                 out.text("accessor", &self.hash_accessor(wrapped.accessor));
-                out.text("creation_time", &format_time(wrapped.creation_time_ms));
+                out.text("creation_time", &rfc3339(wrapped.creation_time_ms));
                 out.text("creation_path", wrapped.creation_path);
                 out.text(
                     "wrapped_accessor",
@@ -562,7 +563,7 @@ impl AuditFormatter<'_> {
         if auth.issue_time_ms > 0 {
             out.text(
                 "token_issue_time",
-                &format_time(auth.issue_time_ms / 1000 * 1000),
+                &rfc3339(auth.issue_time_ms / 1000 * 1000),
             );
         }
     }
@@ -666,12 +667,6 @@ fn write_policy_results(out: &mut JsonObjectWriter<'_>, allowed: bool, policies:
     });
     let policies: Vec<_> = policies.collect();
     out.list("granting_policies", &policies);
-}
-
-/// RFC 3339, UTC.
-fn format_time(ms: u64) -> String {
-    let time = jiff::Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(i64::MAX));
-    time.map_or_else(|_| String::new(), |time| time.to_string())
 }
 
 #[cfg(test)]

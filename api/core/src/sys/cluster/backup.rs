@@ -19,12 +19,12 @@ use strongroom_kit::{
 use super::{
     destination::{Destination, WithDestination},
     locations::{BucketLocation, LocationStore},
-    snapshot_auto::{check_name, exclusive_batch, is_first_timeline, parse_number, rfc3339},
+    snapshot_auto::{check_name, exclusive_batch, is_first_timeline, parse_number},
 };
 pub use crate::sys::node::Health;
 use crate::{
     ports::RequestId,
-    state::core::Core,
+    state::{core::Core, token::format_timestamp},
     storage::{Batch, Layer, StorageError},
     sys::{Sys, SysContext},
 };
@@ -406,17 +406,18 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, F
         config_applied: revision.value.iter().eq(status.revision.as_bytes()),
         age_seconds: age_ms.map(|ms| ms.div_ceil(1000)),
         failing: status.consecutive_errors > 0 || health.is_some_and(|health| health.is_failing),
-        restorable_from: rfc3339(status.oldest_ms).or_else(|| rfc3339(status.base_ms)),
-        restorable_until: rfc3339(status.last_change_ms.max(status.base_ms)),
+        restorable_from: format_timestamp(status.oldest_ms)
+            .or_else(|| format_timestamp(status.base_ms)),
+        restorable_until: format_timestamp(status.last_change_ms.max(status.base_ms)),
         chain: status.chain,
         chains: status.chains,
         keeps_earlier_timelines: !is_first
             && !covers_earlier_timelines(&revision.value, &status.timeline),
         timeline: status.timeline,
         base_index: status.base_index,
-        base_time: rfc3339(status.base_ms),
+        base_time: format_timestamp(status.base_ms),
         last_index: status.last_index,
-        last_write_time: rfc3339(status.last_write_ms),
+        last_write_time: format_timestamp(status.last_write_ms),
         last_error: status.last_error,
         consecutive_errors: status.consecutive_errors,
         node: status.node,

@@ -31,7 +31,7 @@ pub use crate::compat::snapshot_auto::*;
 use crate::{
     message::response::to_json_object,
     ports::{Precondition, RequestId},
-    state::core::Core,
+    state::{core::Core, token::format_timestamp},
     storage::{Batch, Layer, Storage, StorageError},
     sys::{Sys, SysContext},
 };
@@ -484,20 +484,13 @@ async fn read_schedule_status(
     Ok(Data(to_json_object(&json!({
         "keeps_earlier_timelines": is_restored,
         "consecutive_errors": status.consecutive_errors,
-        "last_snapshot_start": rfc3339(status.last_start_ms),
-        "last_snapshot_end": rfc3339(status.last_end_ms),
+        "last_snapshot_start": format_timestamp(status.last_start_ms),
+        "last_snapshot_end": format_timestamp(status.last_end_ms),
         "last_snapshot_error": status.last_error,
         "last_snapshot_url": status.last_url,
         "last_snapshot_node": status.node,
-        "next_snapshot_start": rfc3339(status.due_ms(&schedule, cx.request.now_ms)),
+        "next_snapshot_start": format_timestamp(status.due_ms(&schedule, cx.request.now_ms)),
     }))?))
-}
-
-/// Formats milliseconds since the Unix epoch. Returns `None` for 0.
-pub(super) fn rfc3339(ms: u64) -> Option<String> {
-    let ms = i64::try_from(ms).ok().filter(|ms| *ms > 0)?;
-    let time = jiff::Timestamp::from_millisecond(ms).ok()?;
-    Some(time.to_string())
 }
 
 fn bad_request(reason: impl Into<String>) -> Failure {

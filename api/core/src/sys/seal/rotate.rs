@@ -214,7 +214,6 @@ async fn read_rewrap_status(
     let progress = status.progress.unwrap_or_default();
     let unreadable = unreadable_values(cx.engine, &progress).await?;
 
-    let format_time = |ms: u64| (ms > 0).then(|| format_timestamp(ms)).flatten();
     let active = keys.barrier.last().map(|(term, _)| *term);
     Ok(Data(RewrapStatusResponse {
         entries: RewrapEntryCounts {
@@ -224,8 +223,8 @@ async fn read_rewrap_status(
         },
         is_running: status.is_running,
         fully_wrapped: is_complete && keys.behind.is_empty() && keys.waits_for.is_none(),
-        started: format_time(progress.began_ms),
-        ended: format_time(progress.ended_ms),
+        started: format_timestamp(progress.began_ms),
+        ended: format_timestamp(progress.ended_ms),
         seal_keys,
         unreadable,
         barrier_keys: keys
