@@ -1,4 +1,6 @@
-//! Decodes base64 as clients send it: files and the `base64` command add line breaks, and YAML blocks indent the lines.
+//! Text encodings of bytes.
+//!
+//! Base64 is decoded as clients send it: files and the `base64` command add line breaks, and YAML blocks indent the lines.
 
 use base64::{
     Engine as _, alphabet,
@@ -31,6 +33,19 @@ pub fn base64(text: &str) -> Result<Zeroizing<Vec<u8>>, InvalidBase64> {
 /// Like [`base64()`], for the URL-safe alphabet, with or without padding.
 pub fn base64_url(text: &str) -> Result<Zeroizing<Vec<u8>>, InvalidBase64> {
     decode(&URL_SAFE, b"-_=", text)
+}
+
+/// Formats bytes as `aa:bb:…`, as Vault does for serial numbers and key IDs.
+#[must_use]
+pub fn colon_hex(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len() * 3);
+    for byte in bytes {
+        if !text.is_empty() {
+            text.push(':');
+        }
+        text.push_str(&hex::encode([*byte]));
+    }
+    text
 }
 
 /// Strips a byte order mark and surrounding white space from a token or key that was read from a file.

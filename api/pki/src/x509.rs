@@ -2,6 +2,7 @@
 //!
 //! Invariant: nothing here decides what may be signed. [`name_rules`](crate::name_rules) and [`template`](crate::template) do that beforehand.
 
+pub(crate) use strongroom_kit::encoding::colon_hex;
 use strongroom_kit::{Failure, pem, random};
 use x509_parser::{
     certificate::X509Certificate,
@@ -43,18 +44,6 @@ pub(crate) fn generate_serial() -> Result<Vec<u8>, Failure> {
         *first = (*first & 0x7f).max(1);
     }
     Ok(serial)
-}
-
-/// Formats bytes as `aa:bb:…`, as Vault does.
-pub(crate) fn colon_hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len() * 3);
-    for byte in bytes {
-        if !text.is_empty() {
-            text.push(':');
-        }
-        text.push_str(&hex::encode([*byte]));
-    }
-    text
 }
 
 /// Parses a DER-encoded certificate. Trailing bytes are rejected.

@@ -4,6 +4,7 @@ use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use std::time::Duration;
 use strongroom_kit::{
+    encoding::colon_hex,
     pem,
     tls::{CertificatePurpose, direct_issuer},
 };
@@ -73,12 +74,6 @@ fn common_name(name: &X509Name<'_>) -> String {
         .into_iter()
         .next_back()
         .unwrap_or_default()
-}
-
-/// Formats bytes as `12:ab:…`.
-fn colon_hex(bytes: &[u8]) -> String {
-    let bytes: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    bytes.join(":")
 }
 
 impl CertificateAttributes {

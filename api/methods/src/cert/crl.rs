@@ -58,10 +58,6 @@ impl StoredRecord for CertAuthCrl {
     const VERSIONED: bool = true;
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Parses a CRL in PEM or DER format.
 pub(super) fn parse(crl: &[u8]) -> Option<RevokedSerials> {
     let block = str::from_utf8(crl).ok().and_then(pem::first);
@@ -69,7 +65,7 @@ pub(super) fn parse(crl: &[u8]) -> Option<RevokedSerials> {
     let (_, crl) = CertificateRevocationList::from_der(der).ok()?;
     let serials = crl.iter_revoked_certificates();
     Some(RevokedSerials {
-        issuer: hex(crl.issuer().as_raw()),
+        issuer: hex::encode(crl.issuer().as_raw()),
         serials: serials
             .map(|entry| entry.user_certificate.to_string())
             .collect(),
@@ -119,7 +115,8 @@ pub(super) async fn is_revoked(
         let find_revoked = |revoked: &RevokedSerials| {
             chain.iter().find(|candidate| {
                 revoked.serials.contains(&candidate.serial)
-                    && (revoked.issuer.is_empty() || revoked.issuer == hex(&candidate.issuer))
+                    && (revoked.issuer.is_empty()
+                        || revoked.issuer == hex::encode(&candidate.issuer))
             })
         };
 

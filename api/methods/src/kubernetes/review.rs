@@ -107,7 +107,7 @@ impl KubernetesAuthApi<'_> {
     /// The cache key of a request. It is a hash, so that the tokens in it cannot be recovered.
     fn cache_key(&self, request: &impl Serialize) -> String {
         let key_material = json!([self.host, self.trust.ca_pem, *self.bearer_token, request]);
-        hex(&Sha256::digest(
+        hex::encode(Sha256::digest(
             Zeroizing::new(key_material.to_string()).as_bytes(),
         ))
     }
@@ -193,8 +193,4 @@ impl TokenReviewStatus {
             uid: self.user.uid,
         })
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
