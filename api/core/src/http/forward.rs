@@ -5,14 +5,12 @@ use std::time::Instant;
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, header};
 
-use super::{
-    HttpServer, certificate, request, timeouts::leader_wait_deadline, write::is_retryable_status,
-};
+use super::{HttpServer, certificate, request, timeouts::leader_wait_deadline};
 use crate::{
     dispatch::ApiRequest,
     message::{
         client::CLIENT_ADDR_HEADER,
-        error::ApiError,
+        error::{ApiError, is_retryable_status},
         headers::{CLIENT_CHOSEN_ID, NOT_LEADER, NOTHING_DONE},
         response::HttpResponse,
     },

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     dispatch::{ApiRequest, DispatchMode, EndpointFacts, Replay, failover},
     message::{
-        error::{ApiError, HttpErrorMapping as _},
+        error::{ApiError, HttpErrorMapping as _, is_retryable_status},
         hsm_outage,
         response::HttpResponse,
     },
@@ -273,12 +273,4 @@ fn final_outcome(
         return Err(ApiError::OutcomeUnknown);
     }
     outcome
-}
-
-/// Whether a status means that nothing was done, and that a retry may succeed.
-pub(super) fn is_retryable_status(status: StatusCode) -> bool {
-    matches!(
-        status,
-        StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS
-    )
 }

@@ -65,7 +65,7 @@ impl HttpErrorMapping for ApiError {
             ErrorBody::EmptyErrorList => HttpResponse::json(status, &json!({ "errors": [] })),
             ErrorBody::Empty => HttpResponse::empty(status),
         };
-        if is_retryable(status) {
+        if is_retryable_status(status) {
             response.set_header(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
         if let Some(outcome) = follower_outcome {
@@ -75,8 +75,8 @@ impl HttpErrorMapping for ApiError {
     }
 }
 
-/// Whether a retry may succeed without any intervention: a sealed node unseals itself.
-fn is_retryable(status: StatusCode) -> bool {
+/// Whether a status means that nothing was done, and that a retry may succeed without any intervention: a sealed node unseals itself.
+pub(crate) fn is_retryable_status(status: StatusCode) -> bool {
     matches!(
         status,
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS

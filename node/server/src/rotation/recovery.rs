@@ -19,17 +19,18 @@ use strongroom_seal::{
     config::{SealConfig, ShareConfig},
     constant_time_eq,
     hsm::shared_key,
-    keyring::{KeyringError, RootKey},
+    keyring::RootKey,
     secret::SecretBytes,
     shares,
 };
 use zeroize::Zeroizing;
 
+use super::{keyring_error, open_error};
 use crate::{
     handles::KeyStore,
     keys::{
         adapters,
-        bundle::{KEYRING, OpenKeyringError, RECOVERY_KEY, ROOT_KEY, SealBundle},
+        bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SealBundle},
     },
 };
 
@@ -204,18 +205,4 @@ async fn read_core_row(
 
 fn missing_row_error(name: &str) -> StoreError {
     StoreError::Fatal(format!("{name} is missing from storage"))
-}
-
-fn open_error(error: OpenKeyringError) -> StorageError {
-    match error {
-        OpenKeyringError::Hsm(error) => adapters::hsm_error(error).into(),
-        error @ (OpenKeyringError::Keyring(_) | OpenKeyringError::Damaged(_)) => {
-            StoreError::Fatal(format_chain(&error)).into()
-        }
-    }
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-fn keyring_error(error: KeyringError) -> StorageError {
-    StoreError::Fatal(format_chain(&error)).into()
 }
