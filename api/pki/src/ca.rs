@@ -533,6 +533,10 @@ async fn generate_csr(
     let mut registry = PkiRegistry::load(cx).await?;
     let (key_id, key, is_exported) =
         resolve_ca_key(cx, &mut registry, params.key_request(key_source)).await?;
+    // Unlike a generated key, a managed key may belong to issuers that were imported before it.
+    if key_source == "kms" {
+        relink_issuers(cx, &mut registry, None).await?;
+    }
     registry.save(cx)?;
 
     let mut extensions = Vec::new();
