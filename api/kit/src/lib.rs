@@ -34,11 +34,15 @@ pub mod fips;
 pub mod glob;
 mod handlers;
 pub mod hcl;
+#[doc(hidden)]
+pub mod jose;
 mod json_schema;
 mod json_text;
 pub mod lease;
 pub mod lockout;
 pub mod managed;
+#[doc(hidden)]
+pub mod ocsp;
 pub mod page;
 pub mod password;
 pub mod pem;

@@ -4,12 +4,14 @@
 //!
 //! Invariant: clients are unauthenticated, so the work for a request is bounded, and only issuers with the usage `ocsp-signing` respond.
 
-use aws_lc_rs::digest::{
-    Algorithm, SHA1_FOR_LEGACY_USE_ONLY, SHA224, SHA256, SHA384, SHA512, digest,
-};
+use aws_lc_rs::digest::{Algorithm, SHA1_FOR_LEGACY_USE_ONLY, SHA224, SHA256, SHA384, SHA512};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Cx, Failure, IntoResponse as _, RawResponse, Response, encoding};
+use strongroom_kit::{
+    Cx, Failure, IntoResponse as _, RawResponse, Response, encoding,
+    jose::strip_leading_zeros,
+    ocsp::{BASIC_RESPONSE_OID, SHA1_OID, issuer_hashes, response_status},
+};
 use yasna::{ASN1Result, BERReaderSeq, DERWriter, Tag, construct_der, models::ObjectIdentifier};
 
 use crate::{
@@ -20,7 +22,6 @@ use crate::{
     time, x509,
 };
 
-const BASIC_RESPONSE_OID: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 48, 1, 1];
 const NONCE_OID: StaticOid = &[1, 3, 6, 1, 5, 5, 7, 48, 1, 2];
 /// Maximum number of certificates whose status one response reports. Further ones in the request are ignored.
 const MAX_CERT_IDS: usize = 32;
@@ -37,8 +38,8 @@ enum OcspErrorStatus {
 impl OcspErrorStatus {
     fn to_response(self) -> Result<Response, Failure> {
         let (code, status) = match self {
-            Self::Malformed => (1, 400),
-            Self::Unauthorized => (6, 401),
+            Self::Malformed => (response_status::MALFORMED_REQUEST, 400),
+            Self::Unauthorized => (response_status::UNAUTHORIZED, 401),
         };
         let der = sequence(|der| der.next().write_enum(code));
         Ok(Response {
@@ -149,28 +150,19 @@ impl OcspCertId {
     /// Whether the name and key hashes match the issuer certificate `der`.
     fn matches_issuer(&self, der: &[u8]) -> Result<bool, Failure> {
         let algorithm: &'static Algorithm = match self.hash_algorithm.components().as_slice() {
-            [1, 3, 14, 3, 2, 26] => &SHA1_FOR_LEGACY_USE_ONLY,
+            SHA1_OID => &SHA1_FOR_LEGACY_USE_ONLY,
             [2, 16, 840, 1, 101, 3, 4, 2, 1] => &SHA256,
             [2, 16, 840, 1, 101, 3, 4, 2, 2] => &SHA384,
             [2, 16, 840, 1, 101, 3, 4, 2, 3] => &SHA512,
             [2, 16, 840, 1, 101, 3, 4, 2, 4] => &SHA224,
             _ => return Ok(false),
         };
-        let issuer = x509::parse_certificate(der)?;
-        let key = &issuer.public_key().subject_public_key.data;
-        Ok(
-            digest(algorithm, issuer.subject().as_raw()).as_ref() == self.issuer_name_hash
-                && digest(algorithm, key).as_ref() == self.issuer_key_hash,
-        )
+        let [name, key] = issuer_hashes(algorithm, &x509::parse_certificate(der)?);
+        Ok(name.as_ref() == self.issuer_name_hash && key.as_ref() == self.issuer_key_hash)
     }
 
     fn serial_number(&self) -> String {
-        let zeros = self
-            .serial_number
-            .iter()
-            .take_while(|byte| **byte == 0)
-            .count();
-        x509::colon_hex(self.serial_number.get(zeros..).unwrap_or_default())
+        x509::colon_hex(strip_leading_zeros(&self.serial_number))
     }
 }
 
@@ -325,7 +317,7 @@ async fn sign_response(
         .await?;
     Ok(construct_der(|der| {
         der.write_sequence(|der| {
-            der.next().write_enum(0);
+            der.next().write_enum(response_status::SUCCESSFUL);
             der.next().write_tagged(Tag::context(0), |der| {
                 der.write_sequence(|der| {
                     der.next().write_oid(&to_oid(BASIC_RESPONSE_OID));

@@ -2,14 +2,9 @@
 //!
 //! Source: Microsoft identity platform, "Application authentication certificate credentials".
 
-use aws_lc_rs::{
-    rand::SystemRandom,
-    signature::{RSA_PSS_SHA256, RsaKeyPair},
-};
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use aws_lc_rs::signature::{RSA_PSS_SHA256, RsaKeyPair};
 use serde_json::json;
-use strongroom_kit::crypto::Sha256;
-use strongroom_kit::{Secret, cpu_pool::run_on_cpu_pool, pem, random};
+use strongroom_kit::{Secret, cpu_pool::run_on_cpu_pool, crypto::Sha256, jose, pem, random};
 
 use super::CredentialsError::{self, Misconfigured, Unavailable};
 
@@ -48,7 +43,7 @@ fn sign(bundle: &str, client_id: &str, url: &str, now: u64) -> Result<Secret, Cr
     let header = json!({
         "alg": "PS256",
         "typ": "JWT",
-        "x5t#S256": BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(&certificate)),
+        "x5t#S256": jose::encode_base64url(Sha256::digest(&certificate)),
     });
     let claims = json!({
         "aud": url,
@@ -60,20 +55,7 @@ fn sign(bundle: &str, client_id: &str, url: &str, now: u64) -> Result<Secret, Cr
         "exp": now + ASSERTION_TTL_SECS,
     });
 
-    let signing_input = [header, claims]
-        .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string()))
-        .join(".");
-    let mut signature = vec![0; key_pair.public_modulus_len()];
-    let result = key_pair.sign(
-        &RSA_PSS_SHA256,
-        &SystemRandom::new(),
-        signing_input.as_bytes(),
-        &mut signature,
-    );
-    result.map_err(|_| Misconfigured(reason.to_owned()))?;
-    Ok(format!(
-        "{signing_input}.{}",
-        BASE64_URL_SAFE_NO_PAD.encode(signature)
-    )
-    .into())
+    let signing_input = jose::signing_input(header.to_string(), claims.to_string());
+    jose::sign_with_rsa(&key_pair, &RSA_PSS_SHA256, &signing_input)
+        .map_err(|_| Misconfigured(reason.to_owned()))
 }

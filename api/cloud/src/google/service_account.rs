@@ -1,13 +1,9 @@
 //! The key of a service account, which signs a JWT that Google exchanges for an access token (RFC 7523).
 
-use aws_lc_rs::{
-    rand::SystemRandom,
-    signature::{RSA_PKCS1_SHA256, RsaKeyPair},
-};
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+use aws_lc_rs::signature::{RSA_PKCS1_SHA256, RsaKeyPair};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use strongroom_kit::{Secret, cpu_pool::run_on_cpu_pool, pem};
+use strongroom_kit::{Secret, cpu_pool::run_on_cpu_pool, jose, pem};
 
 use super::{
     AccessToken,
@@ -60,25 +56,9 @@ impl ServiceAccount {
         let header = to_json_without_empty_fields(
             json!({"alg": "RS256", "typ": "JWT", "kid": self.private_key_id}),
         );
-        let signing_input = [header.as_str(), claims]
-            .map(|part| BASE64_URL_SAFE_NO_PAD.encode(part))
-            .join(".");
-        let pair = self.key_pair()?;
-        let mut signature = vec![0; pair.public_modulus_len()];
-        let result = pair.sign(
-            &RSA_PKCS1_SHA256,
-            &SystemRandom::new(),
-            signing_input.as_bytes(),
-            &mut signature,
-        );
-        result.map_err(|_| {
-            Misconfigured("failed to sign with the service account's key".to_owned())
-        })?;
-        Ok(format!(
-            "{signing_input}.{}",
-            BASE64_URL_SAFE_NO_PAD.encode(signature)
-        )
-        .into())
+        let signing_input = jose::signing_input(header, claims);
+        jose::sign_with_rsa(&self.key_pair()?, &RSA_PKCS1_SHA256, &signing_input)
+            .map_err(|_| Misconfigured("failed to sign with the service account's key".to_owned()))
     }
 }
 

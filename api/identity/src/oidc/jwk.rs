@@ -8,8 +8,10 @@ use aws_lc_rs::{
     rsa::PublicKeyComponents,
     signature::{EcdsaKeyPair, Ed25519KeyPair, RsaKeyPair},
 };
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use strongroom_kit::{Failure, Secret};
+use strongroom_kit::{
+    Failure, Secret,
+    jose::{decode_base64url, encode_base64url},
+};
 use zeroize::Zeroizing;
 
 use super::signing::{OidcPrivateKey, OidcPublicKey, OidcSignatureScheme, OidcSigningAlgorithm};
@@ -31,7 +33,7 @@ fn member<'k>(jwk: &'k JwkMembers, name: &str) -> Result<&'k str, Failure> {
 }
 
 fn decode_member(jwk: &JwkMembers, name: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    let bytes = BASE64_URL_SAFE_NO_PAD.decode(member(jwk, name)?);
+    let bytes = decode_base64url(member(jwk, name)?);
     bytes.map(Zeroizing::new).map_err(malformed)
 }
 
@@ -49,7 +51,7 @@ pub(super) fn key_id(jwk: &JwkMembers) -> Result<&str, Failure> {
 
 /// The public key in the form that signatures are verified with.
 fn verification_key(jwk: &JwkMembers, algorithm: OidcSigningAlgorithm) -> Result<Vec<u8>, Failure> {
-    Ok(match algorithm.scheme().0 {
+    Ok(match algorithm.scheme() {
         OidcSignatureScheme::Rsa(_) => {
             let components = PublicKeyComponents {
                 n: decode_member(jwk, "n")?.to_vec(),
@@ -84,7 +86,7 @@ pub(super) fn to_public_key(
     }
     Ok(OidcPublicKey {
         algorithm,
-        key: BASE64_URL_SAFE_NO_PAD.encode(verification_key(jwk, algorithm)?),
+        key: encode_base64url(verification_key(jwk, algorithm)?),
         jwk: published,
         until: expires_at_ms,
     })
@@ -93,7 +95,7 @@ pub(super) fn to_public_key(
 /// Converts a private key to PKCS#8. Fails unless the private part matches the public one.
 pub(super) fn to_private_key(jwk: &JwkMembers) -> Result<OidcPrivateKey, Failure> {
     let algorithm = parse_algorithm(member(jwk, "alg")?)?;
-    let pkcs8: Zeroizing<Vec<u8>> = Zeroizing::new(match algorithm.scheme().0 {
+    let pkcs8: Zeroizing<Vec<u8>> = Zeroizing::new(match algorithm.scheme() {
         OidcSignatureScheme::Rsa(_) => {
             let number = |name: &str| {
                 decode_member(jwk, name)
@@ -129,6 +131,6 @@ pub(super) fn to_private_key(jwk: &JwkMembers) -> Result<OidcPrivateKey, Failure
     Ok(OidcPrivateKey {
         id: key_id(jwk)?.to_owned(),
         algorithm,
-        key: BASE64_URL_SAFE_NO_PAD.encode(pkcs8.as_slice()).into(),
+        key: encode_base64url(pkcs8.as_slice()).into(),
     })
 }

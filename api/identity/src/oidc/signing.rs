@@ -11,13 +11,15 @@ use aws_lc_rs::{
     rsa::{self, KeySize},
     signature::{
         self, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair as _, RsaEncoding,
-        UnparsedPublicKey, VerificationAlgorithm,
     },
 };
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use strongroom_kit::{Failure, Secret, StoredRecord, cpu_pool, random};
+use strongroom_kit::{
+    Failure, Secret, StoredRecord, cpu_pool,
+    jose::{self, JwsAlgorithm, decode_base64url, encode_base64url},
+    random,
+};
 use zeroize::Zeroizing;
 
 /// Signing algorithm of tokens.
@@ -59,33 +61,28 @@ impl OidcSigningAlgorithm {
         Self::EdDsa,
     ];
 
-    pub(super) fn scheme(self) -> (OidcSignatureScheme, &'static dyn VerificationAlgorithm) {
+    pub(super) fn scheme(self) -> OidcSignatureScheme {
+        use OidcSignatureScheme::{Ecdsa, Ed25519, Rsa};
         match self {
-            Self::Rs256 => (
-                OidcSignatureScheme::Rsa(&signature::RSA_PKCS1_SHA256),
-                &signature::RSA_PKCS1_2048_8192_SHA256,
-            ),
-            Self::Rs384 => (
-                OidcSignatureScheme::Rsa(&signature::RSA_PKCS1_SHA384),
-                &signature::RSA_PKCS1_2048_8192_SHA384,
-            ),
-            Self::Rs512 => (
-                OidcSignatureScheme::Rsa(&signature::RSA_PKCS1_SHA512),
-                &signature::RSA_PKCS1_2048_8192_SHA512,
-            ),
-            Self::Es256 => (
-                OidcSignatureScheme::Ecdsa(&signature::ECDSA_P256_SHA256_FIXED_SIGNING, "P-256"),
-                &signature::ECDSA_P256_SHA256_FIXED,
-            ),
-            Self::Es384 => (
-                OidcSignatureScheme::Ecdsa(&signature::ECDSA_P384_SHA384_FIXED_SIGNING, "P-384"),
-                &signature::ECDSA_P384_SHA384_FIXED,
-            ),
-            Self::Es512 => (
-                OidcSignatureScheme::Ecdsa(&signature::ECDSA_P521_SHA512_FIXED_SIGNING, "P-521"),
-                &signature::ECDSA_P521_SHA512_FIXED,
-            ),
-            Self::EdDsa => (OidcSignatureScheme::Ed25519, &signature::ED25519),
+            Self::Rs256 => Rsa(&signature::RSA_PKCS1_SHA256),
+            Self::Rs384 => Rsa(&signature::RSA_PKCS1_SHA384),
+            Self::Rs512 => Rsa(&signature::RSA_PKCS1_SHA512),
+            Self::Es256 => Ecdsa(&signature::ECDSA_P256_SHA256_FIXED_SIGNING, "P-256"),
+            Self::Es384 => Ecdsa(&signature::ECDSA_P384_SHA384_FIXED_SIGNING, "P-384"),
+            Self::Es512 => Ecdsa(&signature::ECDSA_P521_SHA512_FIXED_SIGNING, "P-521"),
+            Self::EdDsa => Ed25519,
+        }
+    }
+
+    fn to_jws_algorithm(self) -> JwsAlgorithm {
+        match self {
+            Self::Rs256 => JwsAlgorithm::Rs256,
+            Self::Rs384 => JwsAlgorithm::Rs384,
+            Self::Rs512 => JwsAlgorithm::Rs512,
+            Self::Es256 => JwsAlgorithm::Es256,
+            Self::Es384 => JwsAlgorithm::Es384,
+            Self::Es512 => JwsAlgorithm::Es512,
+            Self::EdDsa => JwsAlgorithm::EdDsa,
         }
     }
 }
@@ -122,15 +119,11 @@ fn crypto_failure<E>(_: E) -> Failure {
     )
 }
 
-fn encode_base64_url(bytes: impl AsRef<[u8]>) -> String {
-    BASE64_URL_SAFE_NO_PAD.encode(bytes)
-}
-
 /// Generates a signing key. RSA takes some tenths of a second, so it runs off the async runtime.
 pub(crate) async fn generate_key_pair(
     algorithm: OidcSigningAlgorithm,
 ) -> Result<(OidcPrivateKey, OidcPublicKey), Failure> {
-    match algorithm.scheme().0 {
+    match algorithm.scheme() {
         OidcSignatureScheme::Rsa(_) => {
             cpu_pool::run_long(move || generate_key_pair_inline(algorithm)).await?
         }
@@ -144,7 +137,7 @@ pub(super) fn generate_key_pair_inline(
     algorithm: OidcSigningAlgorithm,
 ) -> Result<(OidcPrivateKey, OidcPublicKey), Failure> {
     let private: Zeroizing<Vec<u8>>;
-    let (public, fields) = match algorithm.scheme().0 {
+    let (public, fields) = match algorithm.scheme() {
         OidcSignatureScheme::Rsa(_) => {
             let pair = rsa::KeyPair::generate(KeySize::Rsa2048).map_err(crypto_failure)?;
             let der: Pkcs8V1Der<'_> = pair.as_der().map_err(crypto_failure)?;
@@ -154,8 +147,8 @@ pub(super) fn generate_key_pair_inline(
             let e = public.exponent().big_endian_without_leading_zero();
             let fields = vec![
                 ("kty", "RSA".to_owned()),
-                ("n", encode_base64_url(n)),
-                ("e", encode_base64_url(e)),
+                ("n", encode_base64url(n)),
+                ("e", encode_base64url(e)),
             ];
             (public.as_ref().to_vec(), fields)
         }
@@ -169,8 +162,8 @@ pub(super) fn generate_key_pair_inline(
             let fields = vec![
                 ("kty", "EC".to_owned()),
                 ("crv", curve.to_owned()),
-                ("x", encode_base64_url(x)),
-                ("y", encode_base64_url(y)),
+                ("x", encode_base64url(x)),
+                ("y", encode_base64url(y)),
             ];
             (public, fields)
         }
@@ -181,7 +174,7 @@ pub(super) fn generate_key_pair_inline(
             let fields = vec![
                 ("kty", "OKP".to_owned()),
                 ("crv", "Ed25519".to_owned()),
-                ("x", encode_base64_url(&public)),
+                ("x", encode_base64url(&public)),
             ];
             (public, fields)
         }
@@ -203,11 +196,11 @@ pub(super) fn generate_key_pair_inline(
     let private = OidcPrivateKey {
         id,
         algorithm,
-        key: encode_base64_url(&*private).into(),
+        key: encode_base64url(&*private).into(),
     };
     let public = OidcPublicKey {
         algorithm,
-        key: encode_base64_url(public),
+        key: encode_base64url(public),
         jwk,
         until: None,
     };
@@ -232,7 +225,7 @@ impl OidcPrivateKey {
         };
         let hash = digest::digest(algorithm, text.as_bytes());
         let half = hash.as_ref().len() / 2;
-        encode_base64_url(hash.as_ref().get(..half).unwrap_or_default())
+        encode_base64url(hash.as_ref().get(..half).unwrap_or_default())
     }
 
     /// Returns a signed JWT with these claims.
@@ -243,17 +236,16 @@ impl OidcPrivateKey {
         };
         let header = serde_json::to_vec(&header).map_err(crypto_failure)?;
         let claims = serde_json::to_vec(claims).map_err(crypto_failure)?;
-        let signing_input = [&encode_base64_url(header), ".", &encode_base64_url(claims)].concat();
+        let signing_input = jose::signing_input(header, claims);
 
-        let key = BASE64_URL_SAFE_NO_PAD.decode(self.key.reveal());
-        let key = Zeroizing::new(key.map_err(crypto_failure)?);
+        let key = Zeroizing::new(decode_base64url(self.key.reveal()).map_err(crypto_failure)?);
         let algorithm = self.algorithm;
         let is_heavy = !matches!(
             algorithm,
             OidcSigningAlgorithm::Es256 | OidcSigningAlgorithm::EdDsa
         );
         cpu_pool::run_on_cpu_pool_if(is_heavy, move || {
-            algorithm.append_signature(&key, signing_input)
+            algorithm.append_signature(&key, &signing_input)
         })
         .await?
     }
@@ -261,34 +253,25 @@ impl OidcPrivateKey {
 
 impl OidcSigningAlgorithm {
     /// Appends the signature to `signing_input`, which completes the JWT. `key` is PKCS#8.
-    fn append_signature(self, key: &[u8], signing_input: String) -> Result<Secret, Failure> {
-        let random = SystemRandom::new();
-        let signature = match self.scheme().0 {
+    fn append_signature(self, key: &[u8], signing_input: &str) -> Result<Secret, Failure> {
+        match self.scheme() {
             OidcSignatureScheme::Rsa(scheme) => {
                 let pair = rsa::KeyPair::from_pkcs8(key).map_err(crypto_failure)?;
-                let mut signature = vec![0; pair.public_modulus_len()];
-                pair.sign(scheme, &random, signing_input.as_bytes(), &mut signature)
-                    .map_err(crypto_failure)?;
-                signature
+                jose::sign_with_rsa(&pair, scheme, signing_input).map_err(crypto_failure)
             }
             OidcSignatureScheme::Ecdsa(scheme, _) => {
                 let pair = EcdsaKeyPair::from_pkcs8(scheme, key).map_err(crypto_failure)?;
                 let signature = pair
-                    .sign(&random, signing_input.as_bytes())
+                    .sign(&SystemRandom::new(), signing_input.as_bytes())
                     .map_err(crypto_failure)?;
-                signature.as_ref().to_vec()
+                Ok(jose::append_signature(signing_input, signature))
             }
             OidcSignatureScheme::Ed25519 => {
                 let pair = Ed25519KeyPair::from_pkcs8(key).map_err(crypto_failure)?;
-                pair.sign(signing_input.as_bytes()).as_ref().to_vec()
+                let signature = pair.sign(signing_input.as_bytes());
+                Ok(jose::append_signature(signing_input, signature))
             }
-        };
-
-        Ok(
-            [signing_input, ".".to_owned(), encode_base64_url(signature)]
-                .concat()
-                .into(),
-        )
+        }
     }
 }
 
@@ -311,20 +294,22 @@ impl<'t> UnverifiedOidcToken<'t> {
             key_id: header.kid,
             signing_input,
             claims,
-            signature: BASE64_URL_SAFE_NO_PAD.decode(signature).ok()?,
+            signature: decode_base64url(signature).ok()?,
         })
     }
 
     /// Returns the claims if the signature verifies with `key`.
     pub(crate) fn claims<T: DeserializeOwned>(&self, key: &OidcPublicKey) -> Option<T> {
-        let public = BASE64_URL_SAFE_NO_PAD.decode(&key.key).ok()?;
-        let public = UnparsedPublicKey::new(key.algorithm.scheme().1, public);
-        let result = public.verify(self.signing_input.as_bytes(), &self.signature);
-        result.ok().and_then(|()| decode_json_part(self.claims))
+        let public = decode_base64url(&key.key).ok()?;
+        let algorithm = key.algorithm.to_jws_algorithm();
+        if !algorithm.verifies(&public, self.signing_input.as_bytes(), &self.signature) {
+            return None;
+        }
+        decode_json_part(self.claims)
     }
 }
 
 fn decode_json_part<T: DeserializeOwned>(part: &str) -> Option<T> {
-    let json = BASE64_URL_SAFE_NO_PAD.decode(part).ok()?;
+    let json = decode_base64url(part).ok()?;
     serde_json::from_slice(&json).ok()
 }

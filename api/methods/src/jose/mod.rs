@@ -7,16 +7,17 @@
 
 use std::{borrow::Cow, collections::BTreeSet, fmt};
 
-use aws_lc_rs::signature::{
-    self, EcdsaVerificationAlgorithm, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
-};
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde::{
     Deserialize, Deserializer as _,
     de::{IgnoredAny, MapAccess, Visitor},
 };
 use serde_json::Value;
-use strongroom_kit::{encoding, pem};
+pub(crate) use strongroom_kit::jose::JwsAlgorithm;
+use strongroom_kit::{
+    encoding,
+    jose::{decode_base64url, strip_leading_zeros},
+    pem,
+};
 use x509_parser::{
     oid_registry::{OID_EC_P256, OID_NIST_EC_P384, OID_NIST_EC_P521, OID_SIG_ED25519},
     prelude::FromDer as _,
@@ -36,76 +37,20 @@ pub(crate) mod validity;
 /// Maximum number of keys that are read from a JWK set, because a token without a key ID is checked against all of them.
 const MAX_KEYS: usize = 200;
 
-/// The supported signature algorithms.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "UPPERCASE")]
-pub(crate) enum JwsAlgorithm {
-    Rs256,
-    Rs384,
-    Rs512,
-    Ps256,
-    Ps384,
-    Ps512,
-    Es256,
-    Es384,
-    Es512,
-    #[serde(rename = "EdDSA")]
-    EdDsa,
-}
-
-impl JwsAlgorithm {
-    /// Parses the value of an `alg` member.
-    pub(crate) fn from_name(name: &str) -> Option<Self> {
-        serde_json::from_value(name.into()).ok()
-    }
-
-    fn rsa_parameters(self) -> Option<&'static RsaParameters> {
-        Some(match self {
-            Self::Rs256 => &signature::RSA_PKCS1_2048_8192_SHA256,
-            Self::Rs384 => &signature::RSA_PKCS1_2048_8192_SHA384,
-            Self::Rs512 => &signature::RSA_PKCS1_2048_8192_SHA512,
-            Self::Ps256 => &signature::RSA_PSS_2048_8192_SHA256,
-            Self::Ps384 => &signature::RSA_PSS_2048_8192_SHA384,
-            Self::Ps512 => &signature::RSA_PSS_2048_8192_SHA512,
-            Self::Es256 | Self::Es384 | Self::Es512 | Self::EdDsa => return None,
-        })
-    }
-}
-
-/// An ECDSA curve. Each is used with exactly one algorithm.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum JwsCurve {
-    P256,
-    P384,
-    P521,
-}
-
-impl JwsCurve {
-    fn algorithm(self) -> (JwsAlgorithm, &'static EcdsaVerificationAlgorithm) {
-        match self {
-            Self::P256 => (JwsAlgorithm::Es256, &signature::ECDSA_P256_SHA256_FIXED),
-            Self::P384 => (JwsAlgorithm::Es384, &signature::ECDSA_P384_SHA384_FIXED),
-            Self::P521 => (JwsAlgorithm::Es512, &signature::ECDSA_P521_SHA512_FIXED),
-        }
-    }
-
-    /// The length of a coordinate in bytes.
-    fn coordinate_len(self) -> usize {
-        match self {
-            Self::P256 => 32,
-            Self::P384 => 48,
-            Self::P521 => 66,
-        }
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum JwsKeyMaterial {
     /// Modulus and exponent.
     Rsa(Vec<u8>, Vec<u8>),
-    /// An uncompressed point.
-    Ec(JwsCurve, Vec<u8>),
-    Ed25519(Vec<u8>),
+    /// The only algorithm of the key's curve, and its point.
+    Curve(JwsAlgorithm, Vec<u8>),
+}
+
+impl JwsKeyMaterial {
+    /// Removes leading zeros, which some providers write and aws-lc rejects.
+    fn rsa(modulus: &[u8], exponent: &[u8]) -> Self {
+        let [n, e] = [modulus, exponent].map(strip_leading_zeros);
+        Self::Rsa(n.to_vec(), e.to_vec())
+    }
 }
 
 /// A public key that verifies tokens.
@@ -148,28 +93,20 @@ impl RawJwk {
         };
         let decode = |text: Option<String>| Some(encoding::base64_url(&text?).ok()?.to_vec());
         let material = match (self.kty.as_str(), self.crv.as_deref()) {
-            ("RSA", _) => JwsKeyMaterial::Rsa(
-                strip_leading_zeros(&decode(self.n)?),
-                strip_leading_zeros(&decode(self.e)?),
-            ),
-            ("EC", Some(curve)) => {
-                let curve = match curve {
-                    "P-256" => JwsCurve::P256,
-                    "P-384" => JwsCurve::P384,
-                    "P-521" => JwsCurve::P521,
-                    _ => return None,
-                };
+            ("RSA", _) => JwsKeyMaterial::rsa(&decode(self.n)?, &decode(self.e)?),
+            ("EC", Some(curve @ ("P-256" | "P-384" | "P-521"))) => {
+                let (algorithm, coordinate_len) = JwsAlgorithm::for_curve(curve)?;
                 // An uncompressed point: the byte 4, then both coordinates padded to full length.
                 let mut point = vec![4];
                 for coordinate in [decode(self.x)?, decode(self.y)?] {
                     let coordinate = strip_leading_zeros(&coordinate);
-                    let missing = curve.coordinate_len().checked_sub(coordinate.len())?;
+                    let missing = coordinate_len.checked_sub(coordinate.len())?;
                     point.resize(point.len() + missing, 0);
                     point.extend(coordinate);
                 }
-                JwsKeyMaterial::Ec(curve, point)
+                JwsKeyMaterial::Curve(algorithm, point)
             }
-            ("OKP", Some("Ed25519")) => JwsKeyMaterial::Ed25519(decode(self.x)?),
+            ("OKP", Some("Ed25519")) => JwsKeyMaterial::Curve(JwsAlgorithm::EdDsa, decode(self.x)?),
             _ => return None,
         };
 
@@ -179,12 +116,6 @@ impl RawJwk {
             material,
         })
     }
-}
-
-/// Removes leading zeros, which some providers write and aws-lc rejects.
-fn strip_leading_zeros(number: &[u8]) -> Vec<u8> {
-    let zeros = number.iter().take_while(|byte| **byte == 0).count();
-    number.get(zeros..).unwrap_or_default().to_vec()
 }
 
 /// Returns the usable keys of a JWK set, and ignores others such as encryption keys. `None` if `json` is not a JWK set.
@@ -213,10 +144,7 @@ pub(crate) fn parse_pem_key(text: &str) -> Option<JwsVerificationKey> {
         )?,
         "RSA PUBLIC KEY" => {
             let (_, key) = x509_parser::public_key::RSAPublicKey::from_der(der).ok()?;
-            JwsKeyMaterial::Rsa(
-                strip_leading_zeros(key.modulus),
-                strip_leading_zeros(key.exponent),
-            )
+            JwsKeyMaterial::rsa(key.modulus, key.exponent)
         }
         _ => return None,
     };
@@ -229,24 +157,20 @@ pub(crate) fn parse_pem_key(text: &str) -> Option<JwsVerificationKey> {
 
 fn material_from_spki(spki: &SubjectPublicKeyInfo<'_>) -> Option<JwsKeyMaterial> {
     if spki.algorithm.algorithm == OID_SIG_ED25519 {
-        return Some(JwsKeyMaterial::Ed25519(
-            spki.subject_public_key.data.to_vec(),
-        ));
+        let point = spki.subject_public_key.data.to_vec();
+        return Some(JwsKeyMaterial::Curve(JwsAlgorithm::EdDsa, point));
     }
     match spki.parsed().ok()? {
-        PublicKey::RSA(key) => Some(JwsKeyMaterial::Rsa(
-            strip_leading_zeros(key.modulus),
-            strip_leading_zeros(key.exponent),
-        )),
+        PublicKey::RSA(key) => Some(JwsKeyMaterial::rsa(key.modulus, key.exponent)),
         PublicKey::EC(point) => {
             let curve = spki.algorithm.parameters.as_ref()?.as_oid().ok()?;
             let curves = [
-                (OID_EC_P256, JwsCurve::P256),
-                (OID_NIST_EC_P384, JwsCurve::P384),
-                (OID_NIST_EC_P521, JwsCurve::P521),
+                (OID_EC_P256, JwsAlgorithm::Es256),
+                (OID_NIST_EC_P384, JwsAlgorithm::Es384),
+                (OID_NIST_EC_P521, JwsAlgorithm::Es512),
             ];
-            let (_, curve) = curves.into_iter().find(|(oid, _)| *oid == curve)?;
-            Some(JwsKeyMaterial::Ec(curve, point.data().to_vec()))
+            let (_, algorithm) = curves.into_iter().find(|(oid, _)| *oid == curve)?;
+            Some(JwsKeyMaterial::Curve(algorithm, point.data().to_vec()))
         }
         PublicKey::DSA(_)
         | PublicKey::GostR3410(_)
@@ -264,18 +188,9 @@ impl JwsVerificationKey {
             return false;
         }
         match &self.material {
-            JwsKeyMaterial::Rsa(n, e) => algorithm.rsa_parameters().is_some_and(|parameters| {
-                let key = RsaPublicKeyComponents { n, e };
-                key.verify(parameters, signing_input, signature).is_ok()
-            }),
-            JwsKeyMaterial::Ec(curve, point) => {
-                let (curve_algorithm, verification) = curve.algorithm();
-                let key = UnparsedPublicKey::new(verification, point);
-                curve_algorithm == algorithm && key.verify(signing_input, signature).is_ok()
-            }
-            JwsKeyMaterial::Ed25519(key) => {
-                let key = UnparsedPublicKey::new(&signature::ED25519, key);
-                algorithm == JwsAlgorithm::EdDsa && key.verify(signing_input, signature).is_ok()
+            JwsKeyMaterial::Rsa(n, e) => algorithm.verifies_rsa(n, e, signing_input, signature),
+            JwsKeyMaterial::Curve(curve_algorithm, point) => {
+                *curve_algorithm == algorithm && algorithm.verifies(point, signing_input, signature)
             }
         }
     }
@@ -362,8 +277,7 @@ impl<'t> UnverifiedJwt<'t> {
             return Err(JwsParseError::WrongPartCount);
         }
 
-        let header = BASE64_URL_SAFE_NO_PAD.decode(header);
-        let header = header.map_err(|_| JwsParseError::Malformed)?;
+        let header = decode_base64url(header).map_err(|_| JwsParseError::Malformed)?;
         if !is_object_with_unique_names(&header) {
             return Err(JwsParseError::Malformed);
         }
@@ -374,12 +288,11 @@ impl<'t> UnverifiedJwt<'t> {
             return Err(JwsParseError::CriticalExtension);
         }
 
-        let signature = BASE64_URL_SAFE_NO_PAD.decode(signature);
         Ok(Self {
             algorithm: JwsAlgorithm::from_name(&header.alg)
                 .ok_or(JwsParseError::UnsupportedAlgorithm)?,
             key_id: header.kid,
-            signature: signature.map_err(|_| JwsParseError::Malformed)?,
+            signature: decode_base64url(signature).map_err(|_| JwsParseError::Malformed)?,
             text,
         })
     }
@@ -405,9 +318,7 @@ impl<'t> UnverifiedJwt<'t> {
 
     /// Returns the claims without checking the signature. The caller must verify the token in another way before trusting them.
     pub(crate) fn unverified_claims(&self) -> Option<Value> {
-        let json = BASE64_URL_SAFE_NO_PAD
-            .decode(self.text.split('.').nth(1)?)
-            .ok()?;
+        let json = decode_base64url(self.text.split('.').nth(1)?).ok()?;
         let claims: Value = serde_json::from_slice(&json).ok()?;
         is_object_with_unique_names(&json).then_some(claims)
     }

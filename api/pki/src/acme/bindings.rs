@@ -3,9 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use strongroom_kit::{Cx, Data, Failure, NamePath, Response, Secret, StoredRecord, random};
+use strongroom_kit::{
+    Cx, Data, Failure, NamePath, Response, Secret, StoredRecord, jose::encode_base64url, random,
+};
 
-use super::jws::encode_base64url;
 use crate::time;
 
 /// A single-use HMAC key that allows a client to create one account.

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use strongroom_kit::{Cx, Failure, Response};
+use strongroom_kit::{Cx, Failure, Response, jose::encode_base64url};
 use tokio::{
     sync::Semaphore,
     time::{Instant, timeout},
@@ -17,7 +17,7 @@ use tokio::{
 use super::{
     challenge_client::AcmeChallengeClient,
     directory::{AcmeDirectory, id_in_path},
-    jws::{AcmeJws, encode_base64url},
+    jws::AcmeJws,
     problem::{AcmeError, AcmeProblem, AcmeProblemType, AcmeResult},
     records::{
         AcmeAccountRecord, AcmeAuthorization, AcmeOrder, find_challenge, load_authorization,

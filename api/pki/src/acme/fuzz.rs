@@ -3,8 +3,9 @@
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::json;
+use strongroom_kit::jose::encode_base64url;
 
-use super::jws::{AcmeJws, encode_base64url};
+use super::jws::AcmeJws;
 
 fn signing_key() -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap()

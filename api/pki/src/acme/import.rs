@@ -1,11 +1,11 @@
 //! Stores the ACME settings, accounts and bindings of another server.
 
-use strongroom_kit::{Cx, Failure, RequestFields, fields};
+use strongroom_kit::{Cx, Failure, RequestFields, fields, jose::encode_base64url};
 
 use super::{
     bindings::AcmeEabKey,
     challenge_client,
-    jws::{AcmeJwk, encode_base64url},
+    jws::AcmeJwk,
     records::{AcmeAccountKeyIndex, AcmeAccountRecord, AcmeCertificateOwner},
     request::{ensure_nonce_key, thumbprint_hex},
     settings::AcmeConfig,

@@ -3,16 +3,21 @@
 use aws_lc_rs::{
     digest::{SHA256, digest},
     hmac,
-    rsa::PublicKeyComponents,
-    signature::{self, UnparsedPublicKey, VerificationAlgorithm},
 };
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use strongroom_kit::jose::{self, JwsAlgorithm, encode_base64url, strip_leading_zeros};
 use x509_parser::{prelude::FromDer as _, public_key::RSAPublicKey, x509::SubjectPublicKeyInfo};
 
 use super::problem::{AcmeProblem, AcmeProblemType};
+
+/// The algorithms that an RSA account key may use.
+const RSA_ALGORITHMS: [JwsAlgorithm; 3] = [
+    JwsAlgorithm::Rs256,
+    JwsAlgorithm::Rs384,
+    JwsAlgorithm::Rs512,
+];
 
 /// A JSON Web Signature (JWS) in flattened JSON serialization.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -57,13 +62,8 @@ pub(super) struct AcmeJwk {
 }
 
 pub(super) fn decode_base64url(text: &str) -> Result<Vec<u8>, AcmeProblem> {
-    let decoded = BASE64_URL_SAFE_NO_PAD.decode(text);
-    decoded
+    jose::decode_base64url(text)
         .map_err(|_| AcmeProblem::new(AcmeProblemType::Malformed, "a field is not valid base64url"))
-}
-
-pub(super) fn encode_base64url(bytes: impl AsRef<[u8]>) -> String {
-    BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 
 impl AcmeJws {
@@ -170,28 +170,19 @@ impl AcmeJwk {
         message: &[u8],
         signature: &[u8],
     ) -> Result<bool, AcmeProblem> {
+        let requested = JwsAlgorithm::from_name(algorithm);
         if self.kty == "RSA" {
-            let key = PublicKeyComponents {
-                n: decode_base64url(&self.n)?,
-                e: decode_base64url(&self.e)?,
-            };
-            let verification = match algorithm {
-                "RS256" => &signature::RSA_PKCS1_2048_8192_SHA256,
-                "RS384" => &signature::RSA_PKCS1_2048_8192_SHA384,
-                "RS512" => &signature::RSA_PKCS1_2048_8192_SHA512,
-                _ => return Err(bad_signature_algorithm()),
-            };
-            return Ok(key.verify(verification, message, signature).is_ok());
+            let n = decode_base64url(&self.n)?;
+            let e = decode_base64url(&self.e)?;
+            let algorithm = requested
+                .filter(|algorithm| RSA_ALGORITHMS.contains(algorithm))
+                .ok_or_else(bad_signature_algorithm)?;
+            return Ok(algorithm.verifies_rsa(&n, &e, message, signature));
         }
 
-        let (verification, coordinate_len): (&'static dyn VerificationAlgorithm, _) =
-            match (self.crv.as_str(), algorithm) {
-                ("P-256", "ES256") => (&signature::ECDSA_P256_SHA256_FIXED, 32),
-                ("P-384", "ES384") => (&signature::ECDSA_P384_SHA384_FIXED, 48),
-                ("P-521", "ES512") => (&signature::ECDSA_P521_SHA512_FIXED, 66),
-                ("Ed25519", "EdDSA") => (&signature::ED25519, 32),
-                _ => return Err(bad_signature_algorithm()),
-            };
+        let (algorithm, coordinate_len) = JwsAlgorithm::for_curve(&self.crv)
+            .filter(|(algorithm, _)| requested == Some(*algorithm))
+            .ok_or_else(bad_signature_algorithm)?;
 
         let x = decode_base64url(&self.x)?;
         let y = decode_base64url(&self.y)?;
@@ -206,9 +197,7 @@ impl AcmeJwk {
                 "the length of a key coordinate does not match the curve",
             ));
         };
-        Ok(UnparsedPublicKey::new(verification, key)
-            .verify(message, signature)
-            .is_ok())
+        Ok(algorithm.verifies(&key, message, signature))
     }
 
     /// Whether this is the same public key as `spki`, from a certificate or a CSR.
@@ -239,12 +228,6 @@ impl AcmeJwk {
         };
         compare().unwrap_or(false)
     }
-}
-
-/// Removes the leading zero bytes of a big-endian integer.
-fn strip_leading_zeros(number: &[u8]) -> &[u8] {
-    let zeros = number.iter().take_while(|byte| **byte == 0).count();
-    number.get(zeros..).unwrap_or_default()
 }
 
 fn bad_signature_algorithm() -> AcmeProblem {

@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use strongroom_kit::{Cx, Envelope, Failure, Response, Seconds, random};
+use strongroom_kit::{Cx, Envelope, Failure, Response, Seconds, jose::encode_base64url, random};
 use x509_parser::certificate::X509Certificate;
 use zeroize::Zeroizing;
 
@@ -10,7 +10,7 @@ use super::{
     challenges,
     directory::{AcmeDirectory, id_in_path},
     if_feature_level_2,
-    jws::{AcmeJws, decode_base64url, encode_base64url},
+    jws::{AcmeJws, decode_base64url},
     now_secs,
     problem::{AcmeError, AcmeProblem, AcmeProblemType, AcmeResult},
     records::{

@@ -4,13 +4,13 @@ use aws_lc_rs::hmac;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use strongroom_kit::{
-    Cx, Envelope, Failure, Response, Secret, StoredRecord, random, response::to_json_bytes,
-    store::empty_value,
+    Cx, Envelope, Failure, Response, Secret, StoredRecord, jose::encode_base64url, random,
+    response::to_json_bytes, store::empty_value,
 };
 
 use super::{
     directory::{AcmeDirectory, split_request_path},
-    jws::{AcmeJwk, AcmeJws, decode_base64url, encode_base64url},
+    jws::{AcmeJwk, AcmeJws, decode_base64url},
     problem::{AcmeError, AcmeProblem, AcmeProblemType, AcmeResult},
     records::{AcmeAccountKeyIndex, AcmeAccountRecord},
 };

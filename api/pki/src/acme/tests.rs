@@ -15,7 +15,9 @@ use serde_json::{Value, json};
 use strongroom_kit::{
     Endpoints,
     Operation::{self, List, Read, Write},
-    RequestFields, pem,
+    RequestFields,
+    jose::encode_base64url,
+    pem,
     testing::TestMount,
 };
 use tokio::net::UdpSocket;
@@ -23,7 +25,7 @@ use tokio::net::UdpSocket;
 use super::{
     challenge_client::AcmeChallengeClient,
     dns,
-    jws::{AcmeJwk, decode_base64url, encode_base64url},
+    jws::{AcmeJwk, decode_base64url},
     records::AcmeOrder,
     settings::AcmeConfig,
     targets::LocalNetworkPolicy,

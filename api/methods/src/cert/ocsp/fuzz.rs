@@ -4,10 +4,10 @@
 use std::sync::LazyLock;
 
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, SigningKey as _};
-
+use strongroom_kit::ocsp::BASIC_RESPONSE_OID;
 use yasna::{construct_der, models::ObjectIdentifier};
 
-use super::{ParsedOcspCertStatus, certificate_id, message::ID_PKIX_OCSP_BASIC, verify_response};
+use super::{ParsedOcspCertStatus, certificate_id, verify_response};
 use crate::cert::fuzz::{
     CA, CLIENT_CERTIFICATE, NOW_SECONDS, deterministic_key, issue_certificate,
 };
@@ -50,7 +50,7 @@ fn encode_response(data: &[u8], signer: &KeyPair, certificates: &[u8]) -> Vec<u8
     let certificates = tlv(0xa0, &tlv(SEQUENCE, certificates));
     let basic = [data, ed25519, tlv(3, &signature), certificates].concat();
     let kind =
-        construct_der(|out| out.write_oid(&ObjectIdentifier::from_slice(ID_PKIX_OCSP_BASIC)));
+        construct_der(|out| out.write_oid(&ObjectIdentifier::from_slice(BASIC_RESPONSE_OID)));
     let typed = [kind, tlv(OCTET_STRING, &tlv(SEQUENCE, &basic))].concat();
     let successful = [tlv(0x0a, &[0]), tlv(0xa0, &tlv(SEQUENCE, &typed))];
     tlv(SEQUENCE, &successful.concat())

@@ -1,19 +1,17 @@
 //! Encodes OCSP requests and parses responses (RFC 6960, section 4). Nothing here checks a signature or a time.
 
-use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use aws_lc_rs::digest::SHA1_FOR_LEGACY_USE_ONLY;
 use jiff::{civil::DateTime, tz::TimeZone};
-use strongroom_kit::ber::lengths_fit;
+use strongroom_kit::{
+    ber::lengths_fit,
+    ocsp::{BASIC_RESPONSE_OID, SHA1_OID, issuer_hashes, response_status},
+};
 use x509_parser::certificate::X509Certificate;
 use yasna::{
     ASN1Error, ASN1ErrorKind, ASN1Result, BERReader, BERReaderSeq, Tag, construct_der,
     models::ObjectIdentifier,
     tags::{TAG_GENERALIZEDTIME, TAG_INTEGER},
 };
-
-/// id-pkix-ocsp-basic.
-pub(super) const ID_PKIX_OCSP_BASIC: &[u64] = &[1, 3, 6, 1, 5, 5, 7, 48, 1, 1];
-/// Every responder supports SHA-1. It only identifies certificates here and protects nothing.
-const OID_SHA1: &[u64] = &[1, 3, 14, 3, 2, 26];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ParsedOcspCertStatus {
@@ -54,17 +52,15 @@ pub(super) fn certificate_id(
     certificate: &X509Certificate<'_>,
     issuer: &X509Certificate<'_>,
 ) -> Vec<u8> {
-    let key: &[u8] = &issuer.public_key().subject_public_key.data;
     construct_der(|out| {
         out.write_sequence(|out| {
             out.next().write_sequence(|out| {
                 out.next()
-                    .write_oid(&ObjectIdentifier::from_slice(OID_SHA1));
+                    .write_oid(&ObjectIdentifier::from_slice(SHA1_OID));
                 out.next().write_null();
             });
-            for part in [issuer.subject().as_raw(), key] {
-                out.next()
-                    .write_bytes(digest(&SHA1_FOR_LEGACY_USE_ONLY, part).as_ref());
+            for hash in issuer_hashes(&SHA1_FOR_LEGACY_USE_ONLY, issuer) {
+                out.next().write_bytes(hash.as_ref());
             }
             out.next().write_tagged_implicit(TAG_INTEGER, |out| {
                 out.write_bytes(certificate.raw_serial())
@@ -90,11 +86,15 @@ pub(super) fn parse_response(der: &[u8]) -> Option<ParsedOcspResponse> {
         Ok((status, bytes))
     })?;
     match (status, bytes) {
-        (0, Some((kind, basic))) if kind.components() == ID_PKIX_OCSP_BASIC => {
+        (response_status::SUCCESSFUL, Some((kind, basic)))
+            if kind.components() == BASIC_RESPONSE_OID =>
+        {
             parse_basic_response(&basic).map(ParsedOcspResponse::Successful)
         }
-        (2 | 3, _) => Some(ParsedOcspResponse::Unavailable),
-        (6, _) => Some(ParsedOcspResponse::Unauthorized),
+        (response_status::INTERNAL_ERROR | response_status::TRY_LATER, _) => {
+            Some(ParsedOcspResponse::Unavailable)
+        }
+        (response_status::UNAUTHORIZED, _) => Some(ParsedOcspResponse::Unauthorized),
         _ => None,
     }
 }
