@@ -4,22 +4,44 @@ use serde_json::{Map, Value, json};
 
 use crate::support::lab::Lab;
 
-const DECLARATIONS: [&str; 4] = [
+const DECLARATIONS: [&str; 6] = [
     include_str!("../../console/src/client/responses/access.rs"),
     include_str!("../../console/src/client/responses/cluster.rs"),
     include_str!("../../console/src/client/responses/engines.rs"),
+    include_str!("../../console/src/client/responses/envelope.rs"),
     include_str!("../../console/src/client/responses/seal.rs"),
+    include_str!("../../console/src/client/responses/transit.rs"),
 ];
 /// The structs whose endpoints declare no response schema.
-const WITHOUT_SCHEMA: [&str; 8] = [
+const WITHOUT_SCHEMA: [&str; 28] = [
     "AutopilotServer",
     "AutopilotState",
     "AutopilotUpgrade",
+    "CertificateList",
+    "CertificateListEntry",
+    "Decryption",
+    "Encryption",
+    "Envelope",
+    "ImportedCa",
     "IrrevocableLease",
     "IrrevocableLeases",
     "IssuedCertificate",
+    "IssuerList",
+    "IssuerListEntry",
     "KeyStatus",
+    "LoginAuth",
+    "MfaConstraint",
+    "MfaMethod",
+    "MfaRequirement",
+    "MountTuning",
+    "OidcAuthorization",
+    "SignedIntermediate",
+    "Signing",
+    "SnapshotSchedule",
+    "SnapshotScheduleStatus",
     "UiMounts",
+    "Verification",
+    "WrapInfo",
 ];
 /// The structs that decode either of two objects, with the field that only the second has.
 const ALTERNATIVE_FIELDS: [(&str, &str); 3] = [
@@ -52,8 +74,10 @@ async fn the_fields_of_each_struct_are_in_one_response_schema() {
     let lab = Lab::new(1).await;
     for (path, kind) in [
         ("sys/auth/approle", "approle"),
+        ("sys/auth/jwt", "jwt"),
         ("sys/mounts/database", "database"),
         ("sys/mounts/pki", "pki"),
+        ("sys/mounts/transit", "transit"),
         ("sys/mounts/versioned", "kv-v2"),
     ] {
         lab.set(path, json!({ "type": kind })).await;

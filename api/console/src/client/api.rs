@@ -134,7 +134,7 @@ impl ApiResponse {
         if part.is_null() && !self.is_ok() {
             return Ok(T::default());
         }
-        T::deserialize(part).map_err(|_| MalformedResponse)
+        parse_value(part)
     }
 
     /// A field of `data`; null if there is none.
@@ -175,6 +175,11 @@ impl ApiResponse {
             _ => text,
         }
     }
+}
+
+/// Decodes a part of a response.
+pub(crate) fn parse_value<'a, T: Deserialize<'a>>(part: &'a Value) -> Result<T, MalformedResponse> {
+    T::deserialize(part).map_err(|_| MalformedResponse)
 }
 
 /// A field of an object; null if there is none.

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::{
     api::{ApiCall, ApiMethod, ApiResponse, ConsoleApi},
     calls,
+    responses::access::CreatedSession,
     session::{ConsoleSession, SessionKind},
 };
 
@@ -37,8 +38,8 @@ pub(crate) async fn store(
     )
     .await;
 
-    let id = response.field("id").as_str();
-    let id: Option<[u8; 16]> = id.and_then(|id| BASE64.decode(id).ok()?.try_into().ok());
+    let CreatedSession { id } = response.parse_data()?;
+    let id: Option<[u8; 16]> = BASE64.decode(id).ok().and_then(|id| id.try_into().ok());
     session.salt = id.ok_or_else(|| response.error_message())?;
     session.kind = match session.kind {
         SessionKind::OwnToken | SessionKind::StoredOwnToken => SessionKind::StoredOwnToken,

@@ -11,8 +11,9 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     client::{
-        api::{ApiCall, ApiMethod, ApiResponse, json_field, json_str},
+        api::{ApiCall, ApiMethod, ApiResponse, MalformedResponse, json_field},
         calls, replication,
+        responses::envelope::Envelope,
     },
     layout::{
         page::{self, NavigationArea, Severity},
@@ -53,12 +54,12 @@ pub(crate) fn render_one_time_link(
     response: &ApiResponse,
     headers: &HeaderMap,
     ttl: u64,
-) -> Markup {
-    let token = json_str(json_field(&response.body, "wrap_info"), "token");
+) -> Result<Markup, MalformedResponse> {
+    let token = response.parse_body::<Envelope<'_>>()?.wrap_info.token;
     let origin = headers
         .get(header::ORIGIN)
         .and_then(|origin| origin.to_str().ok());
-    html! {
+    Ok(html! {
         div.card {
             h2 { "One-time link" }
             p {
@@ -78,7 +79,7 @@ pub(crate) fn render_one_time_link(
                 code { "strongroom unwrap" } "."
             }
         }
-    }
+    })
 }
 
 /// `/ui/wrap`: the form for wrapping text that is not stored as a secret.
@@ -127,7 +128,7 @@ pub(crate) async fn wrap(
     let response = user.require_success(user.api.ask(request).await)?;
     let content = html! {
         div.head { h1 { "Wrap a secret" } }
-        (render_one_time_link(&response, &headers, ttl))
+        (render_one_time_link(&response, &headers, ttl)?)
     };
     user.render_page("Wrap a secret", NavigationArea::Secrets, &content)
 }

@@ -117,3 +117,49 @@ pub(crate) struct SecretIdLookup {
     pub(crate) secret_id_num_uses: u64,
     pub(crate) secret_id_ttl: Option<u64>,
 }
+
+/// `sys/internal/ui/session/create`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct CreatedSession<'a> {
+    pub(crate) id: &'a str,
+}
+
+/// `sys/policies/acl/{name}`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct AclPolicy {
+    pub(crate) policy: String,
+    pub(crate) allow_slashes_in_identity_templates: bool,
+}
+
+/// `identity/entity/name/{name}`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct EntityLookup {
+    pub(crate) id: Option<String>,
+}
+
+/// `sys/mounts/{path}/tune`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct MountTuning {
+    pub(crate) max_lease_ttl: Option<u64>,
+}
+
+/// The OIDC auth method's `oidc/auth_url`. Only the device flow has `state`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct OidcAuthUrl<'a> {
+    pub(crate) auth_url: &'a str,
+    pub(crate) state: Option<&'a str>,
+}
+
+/// The body of `identity/oidc/provider/{name}/authorize`: a code or an error.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct OidcAuthorization<'a> {
+    pub(crate) code: &'a str,
+    pub(crate) error: &'a str,
+    pub(crate) error_description: &'a str,
+}

@@ -154,3 +154,21 @@ pub(crate) struct Quota {
     pub(crate) rate: f64,
     pub(crate) interval: Option<u64>,
 }
+
+/// `sys/storage/raft/snapshot-auto/config/{name}`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct SnapshotSchedule {
+    pub(crate) interval: Option<u64>,
+}
+
+/// `sys/storage/raft/snapshot-auto/status/{name}`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct SnapshotScheduleStatus {
+    pub(crate) consecutive_errors: usize,
+    #[serde(deserialize_with = "null_as_default")]
+    pub(crate) last_snapshot_end: String,
+    pub(crate) last_snapshot_error: String,
+    pub(crate) last_snapshot_url: String,
+}

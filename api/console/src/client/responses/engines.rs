@@ -82,3 +82,61 @@ pub(crate) struct IssuerCertificate {
     pub(crate) certificate: String,
     pub(crate) ca_chain: Vec<String>,
 }
+
+/// The list of PKI's `issuers`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct IssuerList {
+    pub(crate) keys: Vec<String>,
+    pub(crate) key_info: BTreeMap<String, IssuerListEntry>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct IssuerListEntry {
+    pub(crate) is_default: bool,
+    pub(crate) issuer_name: String,
+    pub(crate) key_id: String,
+}
+
+/// The list of PKI's `certs/detailed`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct CertificateList {
+    pub(crate) keys: Vec<String>,
+    pub(crate) key_info: BTreeMap<String, CertificateListEntry>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct CertificateListEntry {
+    pub(crate) common_name: String,
+    pub(crate) dns_names: Vec<String>,
+    pub(crate) not_after: String,
+}
+
+/// PKI's `intermediate/generate/internal`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct GeneratedCsr<'a> {
+    pub(crate) csr: &'a str,
+}
+
+/// PKI's `root/sign-intermediate`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct SignedIntermediate<'a> {
+    pub(crate) certificate: &'a str,
+    #[serde(borrow)]
+    pub(crate) ca_chain: Vec<&'a str>,
+}
+
+/// PKI's `config/ca` or `intermediate/set-signed`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct ImportedCa {
+    #[serde(deserialize_with = "null_as_default")]
+    pub(crate) imported_issuers: Vec<String>,
+    #[serde(deserialize_with = "null_as_default")]
+    pub(crate) imported_keys: Vec<String>,
+}

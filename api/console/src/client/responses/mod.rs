@@ -7,5 +7,7 @@
 pub(crate) mod access;
 pub(crate) mod cluster;
 pub(crate) mod engines;
+pub(crate) mod envelope;
 mod nullable;
 pub(crate) mod seal;
+pub(crate) mod transit;

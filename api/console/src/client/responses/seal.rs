@@ -180,3 +180,14 @@ pub(crate) struct AlgorithmReport {
     pub(crate) purpose: String,
     pub(crate) used_by: Vec<String>,
 }
+
+/// The body of `sys/init`. It has unseal keys or recovery keys, depending on the seal.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct InitialKeys<'a> {
+    #[serde(borrow)]
+    pub(crate) keys_base64: Vec<&'a str>,
+    #[serde(borrow)]
+    pub(crate) recovery_keys_base64: Vec<&'a str>,
+    pub(crate) root_token: &'a str,
+}

@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use crate::{
     client::{
         api::ApiResponse,
-        responses::access::{IdentityList, IdentitySummary},
+        responses::access::{EntityLookup, IdentityList, IdentitySummary},
     },
     layout::{
         page::{self, NavigationArea, Severity},
@@ -31,7 +31,7 @@ pub(crate) async fn list_entities_and_groups(
     let mut unknown_name = None;
     if let Some(name) = query.get_non_empty("name") {
         let entity = user.get(&format!("identity/entity/name/{name}")).await;
-        if let Some(id) = entity.field("id").as_str() {
+        if let Some(id) = entity.parse_data::<EntityLookup>()?.id {
             let url = endpoints::explorer_url(&format!("identity/entity/id/{id}"));
             return Ok(Redirect::to(&url).into_response());
         }

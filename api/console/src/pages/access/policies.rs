@@ -10,6 +10,7 @@ use strongroom_kit::case::Case as _;
 
 use super::explain::{self, CapabilitySubject};
 use crate::{
+    client::responses::access::AclPolicy,
     layout::{
         page::{self, NavigationArea, Severity},
         text::{percent_encode_path, with_query},
@@ -121,15 +122,8 @@ pub(crate) async fn show_policy(
     let (text, is_new) = match response.status {
         404 => (NEW_POLICY_TEMPLATE.to_owned(), true),
         _ => {
-            let response = user.require_success(response)?;
-            (
-                response
-                    .field("policy")
-                    .as_str()
-                    .unwrap_or_default()
-                    .to_owned(),
-                false,
-            )
+            let stored: AclPolicy = user.require_success(response)?.parse_data()?;
+            (stored.policy, false)
         }
     };
 
@@ -316,15 +310,12 @@ async fn save_policy(
             return Err(stored.error_message().into());
         }
 
+        let current: AclPolicy = stored.parse_data().map_err(String::from)?;
         let edit = FieldEdit {
             name: "policy".to_owned(),
             label: "Policy".to_owned(),
             submitted: text.to_owned(),
-            current: stored
-                .field("policy")
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
+            current: current.policy,
             is_secret: false,
         };
         let baseline = Baseline::from_form(user, form);
@@ -335,11 +326,7 @@ async fn save_policy(
         }
 
         // A write replaces the whole policy.
-        if stored
-            .field("allow_slashes_in_identity_templates")
-            .as_bool()
-            == Some(true)
-        {
+        if current.allow_slashes_in_identity_templates {
             body = json!({ "policy": text, "allow_slashes_in_identity_templates": true });
         }
     }

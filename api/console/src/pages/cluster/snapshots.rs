@@ -4,10 +4,12 @@ use axum::response::IntoResponse as _;
 use futures_util::future::join_all;
 use http::header::CONTENT_DISPOSITION;
 use maud::{Markup, html};
-use serde_json::Value;
 
 use crate::{
-    client::api::{ApiCall, ApiMethod, ApiResponse},
+    client::{
+        api::{ApiCall, ApiMethod, ApiResponse},
+        responses::cluster::{SnapshotSchedule, SnapshotScheduleStatus},
+    },
     layout::{page::NavigationArea, text},
     pages::endpoints,
     request::{outcome::PageResult, user::ConsoleUser},
@@ -53,7 +55,7 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
                         }
                         tbody {
                             @for (name, (config, status)) in names.iter().zip(&schedules) {
-                                (render_schedule_row(name, config, status))
+                                (render_schedule_row(name, &config.parse_data()?, &status.parse_data()?))
                             }
                         }
                     }
@@ -94,35 +96,25 @@ pub(crate) async fn show_snapshots(user: ConsoleUser) -> PageResult {
     user.render_page("Snapshots", NavigationArea::Cluster, &content)
 }
 
-fn render_schedule_row(name: &str, config: &ApiResponse, status: &ApiResponse) -> Markup {
-    let text_or_empty = |value: &Value| {
-        if value.is_null() {
-            String::new()
-        } else {
-            text::format_value(value)
-        }
-    };
+fn render_schedule_row(
+    name: &str,
+    schedule: &SnapshotSchedule,
+    status: &SnapshotScheduleStatus,
+) -> Markup {
     let url = endpoints::explorer_url(&format!("{AUTO_SNAPSHOT_PATH}/config/{name}"));
-    let interval = match config.field("interval").as_u64() {
-        Some(seconds) => text::format_rounded_duration(seconds),
-        None => text_or_empty(config.field("interval")),
-    };
-    let errors = status
-        .field("consecutive_errors")
-        .as_u64()
-        .unwrap_or_default();
-    let errors = usize::try_from(errors).unwrap_or(usize::MAX);
+    let interval = schedule.interval.map(text::format_rounded_duration);
+    let errors = status.consecutive_errors;
 
     html! {
         tr {
             td.path { a href=(url) { (name) } }
-            td { (interval) }
-            td { (text::render_time(&text_or_empty(status.field("last_snapshot_end")))) }
+            td { (interval.unwrap_or_default()) }
+            td { (text::render_time(&status.last_snapshot_end)) }
             td {
                 @if errors > 0 {
                     b.act { (text::pluralize(errors, "failure", "failures")) " in a row" }
-                    " " (text_or_empty(status.field("last_snapshot_error")))
-                } @else if text_or_empty(status.field("last_snapshot_url")).is_empty() {
+                    " " (status.last_snapshot_error)
+                } @else if status.last_snapshot_url.is_empty() {
                     span.soft { "No snapshot yet" }
                 } @else {
                     "Healthy"

@@ -7,9 +7,9 @@ use serde_json::json;
 use super::{form::render_login_page, logout::REVOKE_SELF_PATH, mfa};
 use crate::{
     client::{
-        api::{ApiMethod, ApiResponse, ConsoleApi, json_field, json_strings},
+        api::{ApiMethod, ApiResponse, ConsoleApi, json_strings},
         calls, lifecycle,
-        responses::access::TokenLookup,
+        responses::{access::TokenLookup, envelope::Envelope},
         session::{ConsoleSession, SessionKind},
     },
     layout::text::{parse_unix_ms, percent_encode_path, with_query},
@@ -90,18 +90,15 @@ pub(crate) async fn handle_login_response(
     params: &FormParams,
     response: &ApiResponse,
 ) -> Result<LoginStep, String> {
-    let auth = json_field(&response.body, "auth");
-    if let Some(page) = mfa::render_mfa_prompt(api, auth, params) {
+    let Envelope { auth, .. } = response.parse_body()?;
+    if let Some(requirement) = &auth.mfa_requirement
+        && let Some(page) = mfa::render_mfa_prompt(api, requirement, params)
+    {
         return Ok(LoginStep::Continue(page));
     }
 
-    let token = json_field(auth, "client_token")
-        .as_str()
-        .unwrap_or_default();
-    let ttl = json_field(auth, "lease_duration")
-        .as_u64()
-        .unwrap_or_default();
-    let lifetime_ms = match ttl {
+    let token = auth.client_token;
+    let lifetime_ms = match auth.lease_duration {
         0 => MAX_SESSION_MS,
         ttl => MAX_SESSION_MS.min(ttl.saturating_mul(1_000)),
     };
@@ -120,7 +117,7 @@ pub(crate) async fn handle_login_response(
     if capabilities.is_unavailable() {
         return Err(capabilities.error_message());
     }
-    if json_field(auth, "token_type") == "batch"
+    if auth.token_type == "batch"
         || !json_strings(capabilities.field(REVOKE_SELF_PATH)).contains(&"update")
     {
         return session_for_borrowed_token(api, token)

@@ -7,31 +7,21 @@ use maud::html;
 use serde_json::{Map, Value, json};
 
 use crate::{
-    client::api::{ConsoleApi, json_field},
+    client::{api::ConsoleApi, responses::envelope::MfaRequirement},
     layout::page,
     request::{namespace, params::FormParams},
 };
 
-/// Renders the prompt for the MFA requirement in `auth`. Any one method satisfies a constraint, so the first that uses a passcode is chosen. `None` if there is no requirement, or a constraint has no such method.
+/// Renders the prompt for an MFA requirement. Any one method satisfies a constraint, so the first that uses a passcode is chosen. `None` if a constraint has no such method.
 pub(crate) fn render_mfa_prompt(
     api: &dyn ConsoleApi,
-    auth: &Value,
+    requirement: &MfaRequirement<'_>,
     params: &FormParams,
 ) -> Option<Response> {
-    let mfa_requirement = json_field(auth, "mfa_requirement");
-    let request_id = json_field(mfa_requirement, "mfa_request_id").as_str()?;
-    let requirements = json_field(mfa_requirement, "mfa_constraints").as_object()?;
     let mut methods = BTreeMap::new();
-    for requirement in requirements.values() {
-        let mut alternatives = json_field(requirement, "any")
-            .as_array()
-            .into_iter()
-            .flatten();
-        let method = alternatives.find(|method| json_field(method, "uses_passcode") == true)?;
-        let name = json_field(method, "name")
-            .as_str()
-            .filter(|name| !name.is_empty());
-        methods.insert(json_field(method, "id").as_str()?, name);
+    for constraint in requirement.mfa_constraints.values() {
+        let method = constraint.any.iter().find(|method| method.uses_passcode)?;
+        methods.insert(&method.id, &method.name);
     }
 
     let content = html! {
@@ -44,13 +34,13 @@ pub(crate) fn render_mfa_prompt(
             }
             form.narrow-form method="post" action="/ui/login" {
                 input type="hidden" name="way" value="factor";
-                input type="hidden" name="request" value=(request_id);
+                input type="hidden" name="request" value=(requirement.mfa_request_id);
                 input type="hidden" name="to" value=(params.get("to"));
                 @for (id, name) in &methods {
                     div.field {
                         label for={ "code-" (id) } {
                             "Code"
-                            @if let Some(name) = name { " for " (name) }
+                            @if !name.is_empty() { " for " (name) }
                         }
                         input type="hidden" name="method" value=(id);
                         input id={ "code-" (id) } name="code" inputmode="numeric"

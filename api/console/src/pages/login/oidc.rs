@@ -27,8 +27,9 @@ use super::{
 };
 use crate::{
     client::{
-        api::{ApiCall, ApiMethod, ApiResponse, ConsoleApi, json_field},
+        api::{ApiCall, ApiMethod, ApiResponse, ConsoleApi},
         calls,
+        responses::access::{OidcAuthUrl, OidcAuthorization},
         session::{
             self, HTTP_COOKIE_NAME, HTTPS_COOKIE_NAME, decrypt_value, encrypt_value, generate_salt,
         },
@@ -77,14 +78,15 @@ pub(crate) async fn start_login(
             _ => response.error_message(),
         });
     }
-    if !response.field("state").is_null() {
+    let started: OidcAuthUrl<'_> = response.parse_data()?;
+    if started.state.is_some() {
         return Err(
             "This role uses the device flow. Log in with `strongroom login -method=oidc`."
                 .to_owned(),
         );
     }
 
-    let url = response.field("auth_url").as_str().unwrap_or_default();
+    let url = started.auth_url;
     let refresh = HeaderValue::from_str(&format!("0;url={url}"));
     let (true, Ok(refresh)) = (url.starts_with("http"), refresh) else {
         return Err(format!(
@@ -144,19 +146,15 @@ async fn authorize(user: ConsoleUser, name: &str, query: &FormParams) -> PageRes
     let params: Vec<_> = query.iter().collect();
     let path = format!("identity/oidc/provider/{name}/authorize");
     let response = user.get_with_query(&path, &params).await;
-    let body_field = |name| {
-        json_field(&response.body, name)
-            .as_str()
-            .unwrap_or_default()
-    };
+    let authorization: OidcAuthorization<'_> = response.parse_body()?;
 
-    if body_field("error") == "max_age_violation" {
+    if authorization.error == "max_age_violation" {
         return Err(EarlyResponse::RedirectToLogin(return_url_after_login(
             &user.uri,
         )));
     }
-    if !body_field("error_description").is_empty() {
-        let reason = body_field("error_description");
+    if !authorization.error_description.is_empty() {
+        let reason = authorization.error_description;
         let client_id = query.get("client_id");
         let content = html! {
             div.narrow {
@@ -182,13 +180,9 @@ async fn authorize(user: ConsoleUser, name: &str, query: &FormParams) -> PageRes
     }
 
     let response = user.require_success(response)?;
-    let body_field = |name| {
-        json_field(&response.body, name)
-            .as_str()
-            .unwrap_or_default()
-    };
+    let OidcAuthorization { code, .. } = response.parse_body()?;
     // Only a code proves that the redirect URI was checked: a request with `help=1` succeeds without one.
-    if body_field("code").is_empty() {
+    if code.is_empty() {
         return Err(user.error_page(&ApiResponse::error(
             400,
             "This is not a valid authorization request.",
@@ -196,7 +190,7 @@ async fn authorize(user: ConsoleUser, name: &str, query: &FormParams) -> PageRes
     }
 
     let redirect_uri = query.get("redirect_uri");
-    let mut callback_params = vec![("code", body_field("code"))];
+    let mut callback_params = vec![("code", code)];
     callback_params.extend(query.get_non_empty("state").map(|state| ("state", state)));
     let url = match redirect_uri.split_once('?') {
         Some((url, existing_query)) => {

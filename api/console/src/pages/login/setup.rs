@@ -16,9 +16,12 @@ use zeroize::Zeroizing;
 use super::sealed::is_manual_unseal;
 use crate::{
     client::{
-        api::{ApiMethod, ApiResponse, ConsoleApi, json_field, json_strings},
+        api::{ApiMethod, ConsoleApi, json_field},
         calls, lifecycle,
-        responses::seal::SealStatus,
+        responses::{
+            envelope::Envelope,
+            seal::{InitialKeys, SealStatus},
+        },
         session::{self, ConsoleSession, SessionKind},
     },
     layout::page::{self, Severity},
@@ -222,14 +225,11 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
         );
     }
 
-    let shares = json_strings(json_field(
-        &response.body,
-        if manual_unseal {
-            "keys_base64"
-        } else {
-            "recovery_keys_base64"
-        },
-    ));
+    let keys: InitialKeys<'_> = response.parse_body()?;
+    let shares = match manual_unseal {
+        true => keys.keys_base64,
+        false => keys.recovery_keys_base64,
+    };
     let progress = SetupProgress {
         key_holders,
         is_manual_unseal: manual_unseal,
@@ -238,11 +238,7 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
             .map(|share| (*share).to_owned().into())
             .collect(),
         threshold,
-        root_token: json_field(&response.body, "root_token")
-            .as_str()
-            .unwrap_or_default()
-            .to_owned()
-            .into(),
+        root_token: keys.root_token.to_owned().into(),
         confirmed_shares: 0,
     };
 
@@ -283,13 +279,13 @@ async fn initialize_cluster(api: &dyn ConsoleApi, form: &FormParams) -> PageResu
         .await
         .is_err()
     {
-        return Ok(render_all_keys(&response, &shares).into_response());
+        return Ok(render_all_keys(&shares, keys.root_token).into_response());
     }
     Ok(progress.render(api, None).into_response())
 }
 
 /// Shows all keys at once, so that none is lost if the cluster is initialized but not usable yet.
-fn render_all_keys(response: &ApiResponse, shares: &[&str]) -> Markup {
+fn render_all_keys(shares: &[&str], root_token: &str) -> Markup {
     let content = html! {
         div.narrow {
             div.head {
@@ -307,12 +303,7 @@ fn render_all_keys(response: &ApiResponse, shares: &[&str]) -> Markup {
                     dd { (page::masked_value(&format!("key {}", index + 1), share)) }
                 }
                 dt { "Root token" }
-                dd {
-                    (page::masked_value(
-                        "root token",
-                        json_field(&response.body, "root_token").as_str().unwrap_or_default(),
-                    ))
-                }
+                dd { (page::masked_value("root token", root_token)) }
             }
         }
     };
@@ -568,9 +559,9 @@ async fn create_administrator(
         Some(&json!({ "password": password })),
     )
     .await;
-    let admin_token = json_field(json_field(&response.body, "auth"), "client_token")
-        .as_str()
-        .unwrap_or_default();
+    // An unreadable response counts as a failed login, so that the page keeps the setup's progress.
+    let Envelope { auth, .. } = response.parse_body().unwrap_or_default();
+    let admin_token = auth.client_token;
     let expires_at_ms = api.now_ms() + FIRST_SESSION_MS;
     let session = match ConsoleSession::new(admin_token, SessionKind::OwnToken, expires_at_ms) {
         Some(session) if !admin_token.is_empty() => lifecycle::store(api, session).await,

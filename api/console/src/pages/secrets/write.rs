@@ -531,7 +531,7 @@ async fn create_one_time_link(
     )?;
     let content = html! {
         div.head { div { (page::breadcrumb(&location.ancestor_links(), location.last_segment())) } }
-        (wrapping::render_one_time_link(&response, headers, ttl))
+        (wrapping::render_one_time_link(&response, headers, ttl)?)
         p.after { a href=(location.url()) { "Back to the secret" } }
     };
     user.render_page(&location.full_path(), NavigationArea::Secrets, &content)

@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     client::{
-        api::{json_field, json_str},
-        responses::engines::DatabaseCredentials,
+        api::json_str,
+        responses::{engines::DatabaseCredentials, envelope::Envelope},
     },
     layout::{
         page::{self, Severity},
@@ -309,7 +309,11 @@ async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
     resource::require_form(task)?;
     let response = task.user.require_success(task.get(path).await)?;
     let credentials: DatabaseCredentials<'_> = response.parse_data()?;
-    let lease_id = json_str(&response.body, "lease_id");
+    let Envelope {
+        lease_id,
+        lease_duration,
+        ..
+    } = response.parse_body()?;
     let content = html! {
         @if !lease_id.is_empty() {
             (page::alert(Severity::Warning, &html! {
@@ -327,11 +331,7 @@ async fn show_credentials(task: &TaskRequest, path: &str) -> PageResult {
                 dd { (text::format_rounded_duration(credentials.ttl)) }
             } @else {
                 dt { "Valid for" }
-                dd {
-                    (duration::format_exact(
-                        json_field(&response.body, "lease_duration").as_u64().unwrap_or_default(),
-                    ))
-                }
+                dd { (duration::format_exact(lease_duration)) }
                 dt { "Lease ID" } dd { (output::render_copyable(lease_id)) }
             }
         }

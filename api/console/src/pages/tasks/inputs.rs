@@ -10,7 +10,7 @@ use super::{
     task::TaskRequest,
 };
 use crate::{
-    client::api::{ApiResponse, json_field, json_str},
+    client::{api::ApiResponse, responses::engines::IssuerList},
     layout::{page, text::has_password},
 };
 
@@ -108,10 +108,14 @@ async fn load_choices(task: &TaskRequest, source: ChoiceSource) -> Option<Picker
             choices_from_listing(&task.user.list("sys/policies/password/").await)
         }
         ChoiceSource::Issuers => {
-            let listing = task.list("issuers", &[]).await.ok()?;
+            let response = task.list("issuers", &[]).await.ok()?;
+            let listed: IssuerList = response.parse_data().ok()?;
             let mut choices = static_choices(&[("default", "The mount’s default issuer")]);
-            for id in listing.keys() {
-                let name = json_str(json_field(listing.field("key_info"), &id), "issuer_name");
+            for id in listed.keys {
+                let name = listed
+                    .key_info
+                    .get(&id)
+                    .map_or("", |info| &info.issuer_name);
                 let reference = if name.is_empty() { id } else { name.to_owned() };
                 choices.push((reference.clone(), reference));
             }

@@ -3,7 +3,7 @@
 use axum::response::{IntoResponse as _, Redirect};
 use futures_util::future::join_all;
 use maud::{Markup, html};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::{
     client::{
@@ -231,7 +231,7 @@ impl TaskRequest {
         match response.status {
             404 => ApiResponse {
                 status: 200,
-                body: Value::Null,
+                body: json!({ "data": {} }),
             },
             _ => response,
         }

@@ -1,7 +1,5 @@
 //! Transit: keys and their versions, and cryptographic operations on text. The console does the base64 encoding.
 
-use std::cmp::Reverse;
-
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use maud::{Markup, html};
 use serde_json::{Value, json};
@@ -15,7 +13,12 @@ use super::{
     task::TaskRequest,
 };
 use crate::{
-    client::api::{ApiResponse, json_field, json_str},
+    client::{
+        api::{ApiResponse, MalformedResponse, parse_value},
+        responses::transit::{
+            Decryption, Encryption, Signing, TransitKey, TransitKeyVersion, Verification,
+        },
+    },
     layout::{
         page::{self, Severity},
         text,
@@ -114,19 +117,17 @@ struct TransitTaskOperation {
     /// The API's folder, and the parameter `do`.
     name: &'static str,
     label: &'static str,
-    /// The field of a key that says whether it supports the operation.
-    support_flag: &'static str,
+    is_supported: fn(&TransitKey) -> bool,
     fields: &'static [TaskField],
-    /// Renders the `data` of the response.
-    render_result: fn(&Value) -> Markup,
+    render_result: fn(&ApiResponse) -> Result<Markup, MalformedResponse>,
 }
 
 const OPERATIONS: [TransitTaskOperation; 4] = [
     TransitTaskOperation {
         name: "encrypt",
         label: "Encrypt",
-        support_flag: "supports_encryption",
-        render_result: |data| render_output("Ciphertext", "ciphertext", data),
+        is_supported: |key| key.supports_encryption,
+        render_result: render_ciphertext,
         fields: &[TaskField {
             name: "plaintext",
             label: "Plaintext",
@@ -137,7 +138,7 @@ const OPERATIONS: [TransitTaskOperation; 4] = [
     TransitTaskOperation {
         name: "decrypt",
         label: "Decrypt",
-        support_flag: "supports_decryption",
+        is_supported: |key| key.supports_decryption,
         render_result: render_plaintext,
         fields: &[
             TaskField::new("ciphertext", "Ciphertext", InputKind::Multiline)
@@ -148,14 +149,14 @@ const OPERATIONS: [TransitTaskOperation; 4] = [
     TransitTaskOperation {
         name: "sign",
         label: "Sign",
-        support_flag: "supports_signing",
-        render_result: |data| render_output("Signature", "signature", data),
+        is_supported: |key| key.supports_signing,
+        render_result: render_signature,
         fields: &[MESSAGE],
     },
     TransitTaskOperation {
         name: "verify",
         label: "Verify",
-        support_flag: "supports_signing",
+        is_supported: |key| key.supports_signing,
         render_result: render_verification,
         fields: &[
             MESSAGE,
@@ -182,13 +183,11 @@ pub(super) async fn serve(task: &TaskRequest) -> PageResult {
 }
 
 async fn show_key(task: &TaskRequest) -> PageResult {
-    let key = KEYS.load(task).await?;
+    let data = KEYS.load(task).await?;
+    let key: Option<TransitKey> = data.as_ref().map(parse_value).transpose()?;
     let mut actions = Vec::new();
     for operation in &OPERATIONS {
-        if key
-            .as_ref()
-            .is_none_or(|key| json_field(key, operation.support_flag) == true)
-        {
+        if key.as_ref().is_none_or(operation.is_supported) {
             let path = format!("{}/{}", operation.name, task.name);
             actions.push(ActionButton::link(
                 operation.label,
@@ -200,39 +199,36 @@ async fn show_key(task: &TaskRequest) -> PageResult {
     let path = format!("{}/rotate", KEYS.item_path(task));
     actions.push(ActionButton::link("Rotate", task.action_url("rotate"), path).secondary());
     let versions = html! { @if let Some(key) = &key { (render_versions(task, key)) } };
-    KEYS.render_item_page(task, key.as_ref(), actions, &versions)
+    KEYS.render_item_page(task, data.as_ref(), actions, &versions)
         .await
 }
 
-fn render_versions(task: &TaskRequest, key: &Value) -> Markup {
-    let versions = json_field(key, "keys").as_object().into_iter().flatten();
-    let versions =
-        versions.filter_map(|(number, version)| Some((number.parse::<u64>().ok()?, version)));
-    let mut versions: Vec<_> = versions.collect();
-    versions.sort_unstable_by_key(|(number, _)| Reverse(*number));
-    let has_public_key = versions
-        .iter()
-        .any(|(_, version)| !json_str(version, "public_key").is_empty());
-    let min_decryption_version = json_field(key, "min_decryption_version")
-        .as_u64()
-        .unwrap_or_default();
+fn render_versions(task: &TaskRequest, key: &TransitKey) -> Markup {
+    let versions: Vec<_> = key.keys.iter().rev().collect();
+    let has_public_key = key
+        .keys
+        .values()
+        .any(|version| !version.public_key().is_empty());
 
     let (page_versions, pagination) = listing::paginate(task, &versions);
     let rows = html! {
         @for (number, version) in page_versions {
             tr {
                 td { (number) }
-                // A symmetric key has only its creation time, in seconds.
                 td {
-                    @match version.as_u64() {
-                        Some(seconds) => { (text::render_unix_ms(seconds.saturating_mul(1_000))) },
-                        None => { (text::render_time(json_str(version, "creation_time"))) },
+                    @match version {
+                        TransitKeyVersion::Symmetric(seconds) => {
+                            (text::render_unix_ms(seconds.saturating_mul(1_000)))
+                        },
+                        TransitKeyVersion::Asymmetric { creation_time, .. } => {
+                            (text::render_time(creation_time))
+                        },
                     }
                 }
                 td {
-                    @if *json_field(key, "latest_version") == *number {
+                    @if **number == key.latest_version {
                         span.badge.sound { "Latest" }
-                    } @else if *number < min_decryption_version {
+                    } @else if **number < key.min_decryption_version {
                         span.badge.look { "Below the minimum version" }
                     } @else {
                         span.badge { "Usable" }
@@ -242,7 +238,7 @@ fn render_versions(task: &TaskRequest, key: &Value) -> Markup {
                     td {
                         details.opens {
                             summary { "Public key" }
-                            (output::render_copyable(json_str(version, "public_key")))
+                            (output::render_copyable(version.public_key()))
                         }
                     }
                 }
@@ -255,7 +251,7 @@ fn render_versions(task: &TaskRequest, key: &Value) -> Markup {
     html! {
         section {
             h2 { "Versions" }
-            @if json_field(key, "soft_deleted") == true {
+            @if key.soft_deleted {
                 p { "This key is soft-deleted. It rejects every operation until it is restored." }
             }
             (listing::render_table("Versions", &headings, &rows))
@@ -280,10 +276,11 @@ async fn rotate_key(task: &TaskRequest) -> PageResult {
 
 async fn run_operation(task: &TaskRequest, operation: &TransitTaskOperation) -> PageResult {
     // Also stops at a key that does not exist, which `encrypt` would create.
-    let key = KEYS.load(task).await?;
+    let data = KEYS.load(task).await?;
+    let key: Option<TransitKey> = data.as_ref().map(parse_value).transpose()?;
     let mut fields = operation.fields.to_vec();
     match &key {
-        Some(key) if json_field(key, "derived") == true => fields.push(CONTEXT.required()),
+        Some(key) if key.derived => fields.push(CONTEXT.required()),
         Some(_) => {}
         None => fields.push(CONTEXT.advanced()),
     }
@@ -298,21 +295,37 @@ async fn run_operation(task: &TaskRequest, operation: &TransitTaskOperation) -> 
     }
 
     let path = format!("{}/{}", operation.name, task.name);
-    let ApiResponse { body, .. } = form.post(&path, &body).await?;
+    let response = form.post(&path, &body).await?;
     let actions = html! {
         a.button href=(task.action_url(operation.name)) { (operation.label) " another" }
         a.button href=(task.current_url()) { "Back to the key" }
     };
-    let content =
-        html! { (page::warnings(&body)) ((operation.render_result)(json_field(&body, "data"))) };
+    let result = (operation.render_result)(&response)?;
+    let content = html! { (page::warnings(&response.body)) (result) };
     task.render_page(&title, &actions, &content)
 }
 
-fn render_output(label: &str, name: &str, data: &Value) -> Markup {
+fn render_ciphertext(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+    let Encryption {
+        ciphertext,
+        key_version,
+    } = response.parse_data()?;
+    Ok(render_output("Ciphertext", ciphertext, key_version))
+}
+
+fn render_signature(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+    let Signing {
+        signature,
+        key_version,
+    } = response.parse_data()?;
+    Ok(render_output("Signature", signature, key_version))
+}
+
+fn render_output(label: &str, value: &str, key_version: Option<u64>) -> Markup {
     html! {
         dl.facts {
-            dt { (label) } dd { (output::render_copyable(json_str(data, name))) }
-            @if let Some(version) = json_field(data, "key_version").as_u64() {
+            dt { (label) } dd { (output::render_copyable(value)) }
+            @if let Some(version) = key_version {
                 dt { "Key version" } dd { (version) }
             }
         }
@@ -320,8 +333,8 @@ fn render_output(label: &str, name: &str, data: &Value) -> Markup {
 }
 
 /// Binary data stays in base64: a page cannot show it unchanged.
-fn render_plaintext(data: &Value) -> Markup {
-    let encoded = json_str(data, "plaintext");
+fn render_plaintext(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+    let Decryption { plaintext: encoded } = response.parse_data()?;
     let is_binary = |character: char| character.is_control() && !matches!(character, '\n' | '\t');
     let decoded = STANDARD.decode(encoded).ok();
     let decoded = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
@@ -329,16 +342,17 @@ fn render_plaintext(data: &Value) -> Markup {
         Some(text) if !text.contains(is_binary) => ("Plaintext", text.as_str()),
         Some(_) | None => ("Plaintext in base64", encoded),
     };
-    html! { dl.facts { dt { (label) } dd { (page::masked_value("plaintext", value)) } } }
+    Ok(html! { dl.facts { dt { (label) } dd { (page::masked_value("plaintext", value)) } } })
 }
 
-fn render_verification(data: &Value) -> Markup {
-    if json_field(data, "valid") == true {
+fn render_verification(response: &ApiResponse) -> Result<Markup, MalformedResponse> {
+    let Verification { valid } = response.parse_data()?;
+    Ok(if valid {
         page::alert(Severity::Success, &html! { "The signature is valid." })
     } else {
         page::alert(
             Severity::Error,
             &html! { "The signature is not valid for this message and key." },
         )
-    }
+    })
 }

@@ -9,7 +9,7 @@ use strongroom_kit::case::Case as _;
 
 use super::x509;
 use crate::{
-    client::api::{json_field, json_str, json_strings},
+    client::responses::engines::CertificateList,
     layout::{
         page::{self, Severity},
         text,
@@ -74,20 +74,22 @@ impl CertificateInventory {
             return Ok(None);
         };
 
-        let mut serials = listed.keys();
+        let CertificateList {
+            keys: mut serials,
+            mut key_info,
+        } = listed.parse_data()?;
         let has_more = serials.len() > BATCH_SIZE;
         serials.truncate(BATCH_SIZE);
         let revoked =
             load_revoked_serials(task, after, serials.last().map_or("", String::as_str)).await?;
 
         let entry = |serial: &String| {
-            let info = listed.field("key_info").get(serial)?;
-            let dns_names = json_strings(json_field(info, "dns_names"));
+            let info = key_info.remove(serial)?;
             Some(CertificateInventoryEntry {
                 serial: serial.clone(),
-                common_name: json_str(info, "common_name").to_owned(),
-                dns_names: dns_names.into_iter().map(str::to_owned).collect(),
-                not_after_ms: text::parse_unix_ms(json_str(info, "not_after")).unwrap_or(u64::MAX),
+                common_name: info.common_name,
+                dns_names: info.dns_names,
+                not_after_ms: text::parse_unix_ms(&info.not_after).unwrap_or(u64::MAX),
                 is_revoked: revoked
                     .as_ref()
                     .is_some_and(|revoked_serials| revoked_serials.contains(serial)),

@@ -9,8 +9,8 @@ use super::{
 };
 use crate::{
     client::{
-        api::{ApiResponse, json_field, json_str, json_strings},
-        responses::engines::IssuedCertificate,
+        api::{ApiResponse, json_field, json_strings},
+        responses::{engines::IssuedCertificate, envelope::Envelope},
     },
     layout::{
         page::{self, Severity},
@@ -87,6 +87,7 @@ pub(super) async fn serve(task: &TaskRequest) -> PageResult {
 
 fn render_issued_certificate(task: &TaskRequest, response: &ApiResponse, role: &str) -> PageResult {
     let issued: IssuedCertificate<'_> = response.parse_data()?;
+    let Envelope { lease_id, .. } = response.parse_body()?;
     let (pem, private_key) = (issued.certificate, issued.private_key);
     let chain = issued.ca_chain.join("\n");
     // The key must reach the user even if the certificate cannot be parsed.
@@ -98,7 +99,7 @@ fn render_issued_certificate(task: &TaskRequest, response: &ApiResponse, role: &
                 "Download the private key before you leave this page. The server does not store it."
             }))
         }
-        @if !json_str(&response.body, "lease_id").is_empty() {
+        @if !lease_id.is_empty() {
             (page::alert(Severity::Warning, &html! {
                 "The role attaches a lease to the certificate. Revoking the token of this session, \
                  as a logout can, revokes the certificate."

@@ -4,40 +4,43 @@ use maud::{Markup, html};
 
 use super::x509::{self, CertificateSummary};
 use crate::{
-    client::api::{ApiResponse, json_field, json_str},
+    client::responses::engines::{IssuerCertificate, IssuerList, IssuerListEntry},
     layout::text,
     pages::tasks::{listing, task::TaskRequest},
     request::outcome::EarlyResponse,
 };
 
 /// Lists the issuers. The API needs no capability for this, nor for their certificates.
-pub(super) async fn list_issuers(task: &TaskRequest) -> Result<ApiResponse, EarlyResponse> {
-    task.user.require_success(task.list("issuers", &[]).await)
+pub(super) async fn list_issuers(task: &TaskRequest) -> Result<IssuerList, EarlyResponse> {
+    let response = task.user.require_success(task.list("issuers", &[]).await)?;
+    Ok(response.parse_data()?)
 }
 
 /// One page of the issuers in `listed`, the default first.
-pub(super) async fn render_table(task: &TaskRequest, listed: &ApiResponse) -> Markup {
-    let mut ids = listed.keys();
-    ids.sort_by_key(|id| {
-        json_field(json_field(listed.field("key_info"), id), "is_default") != true
-    });
+pub(super) async fn render_table(
+    task: &TaskRequest,
+    listed: &IssuerList,
+) -> Result<Markup, EarlyResponse> {
+    let no_info = IssuerListEntry::default();
+    let info_of = |id: &str| listed.key_info.get(id).unwrap_or(&no_info);
+    let mut ids = listed.keys.clone();
+    ids.sort_by_key(|id| !info_of(id).is_default);
     let (ids, pagination) = listing::paginate(task, &ids);
     let paths: Vec<_> = ids.iter().map(|id| format!("issuer/{id}/json")).collect();
     let issuers = task.get_all(&paths).await;
     let now_ms = task.user.api.now_ms();
     let rows = html! {
-        @for (id, issuer) in ids.iter().zip(&issuers) {
-            @let info = json_field(listed.field("key_info"), id);
-            @let certificate = CertificateSummary::parse(
-                json_str(json_field(&issuer.body, "data"), "certificate"),
-            );
+        @for (id, response) in ids.iter().zip(&issuers) {
+            @let info = info_of(id);
+            @let issuer = response.parse_data::<IssuerCertificate>()?;
+            @let certificate = CertificateSummary::parse(&issuer.certificate);
             tr {
                 td.path {
                     a href=(task.section_url("issuers", id)) {
                         (certificate.as_ref().map_or(id.as_str(), CertificateSummary::name))
                     }
                 }
-                td.path { (json_str(info, "issuer_name")) }
+                td.path { (info.issuer_name) }
                 td { @if let Some(certificate) = &certificate { (certificate.ca_type()) } }
                 td {
                     @if let Some(certificate) = &certificate {
@@ -46,14 +49,12 @@ pub(super) async fn render_table(task: &TaskRequest, listed: &ApiResponse) -> Ma
                     }
                 }
                 td {
-                    @if json_field(info, "is_default") == true {
-                        span.badge.sound { "Default" } " "
-                    }
-                    @if json_str(info, "key_id").is_empty() { span.badge.soft { "No private key" } }
+                    @if info.is_default { span.badge.sound { "Default" } " " }
+                    @if info.key_id.is_empty() { span.badge.soft { "No private key" } }
                 }
             }
         }
     };
     let headings = ["Common name", "Issuer name", "Type", "Expires", "Use"];
-    html! { (listing::render_table("Issuers", &headings, &rows)) (pagination) }
+    Ok(html! { (listing::render_table("Issuers", &headings, &rows)) (pagination) })
 }

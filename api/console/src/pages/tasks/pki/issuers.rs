@@ -8,20 +8,17 @@ use super::{
     x509::{self, CertificateSummary},
 };
 use crate::{
-    client::{
-        api::{json_field, json_str},
-        responses::engines::IssuerCertificate,
-    },
+    client::responses::engines::IssuerCertificate,
     pages::tasks::{confirm::ConfirmationPage, output, task::TaskRequest},
     request::outcome::PageResult,
 };
 
 pub(super) async fn list(task: &TaskRequest) -> PageResult {
     let listed = issuer_list::list_issuers(task).await?;
-    let table = issuer_list::render_table(task, &listed).await;
+    let table = issuer_list::render_table(task, &listed).await?;
     let choices = setup::render_choices(task).await;
     let content = html! {
-        @if listed.keys().is_empty() { p { "This mount has no CA yet." } } @else { (table) }
+        @if listed.keys.is_empty() { p { "This mount has no CA yet." } } @else { (table) }
         @if let Some(choices) = choices { section { h2 { "Add a CA" } (choices) } }
     };
     task.render_page("Issuers", &html! {}, &content)
@@ -36,10 +33,10 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
     let certificate = CertificateSummary::parse(pem).ok_or_else(|| task.not_found())?;
     let chain: Vec<_> = issuer.ca_chain.iter().map(|pem| pem.trim()).collect();
 
-    let listed = issuer_list::list_issuers(task).await?;
-    let info = json_field(listed.field("key_info"), id);
-    let is_default = json_field(info, "is_default") == true;
-    let has_key = !json_str(info, "key_id").is_empty();
+    let mut listed = issuer_list::list_issuers(task).await?;
+    let info = listed.key_info.remove(id).unwrap_or_default();
+    let is_default = info.is_default;
+    let has_key = !info.key_id.is_empty();
     let may_make_default = has_key && !is_default && task.may_write("config/issuers").await;
 
     let name = certificate.name();

@@ -18,7 +18,7 @@ const STEPS: [&str; 3] = ["Set up a CA", "Create a role", "Issue certificates"];
 
 pub(super) async fn show(task: &TaskRequest) -> PageResult {
     let listed = issuer_list::list_issuers(task).await?;
-    if listed.keys().is_empty() {
+    if listed.keys.is_empty() {
         let choices = setup::render_choices(task).await;
         let content = html! {
             (setup::render_steps(&STEPS, 0))
@@ -33,7 +33,7 @@ pub(super) async fn show(task: &TaskRequest) -> PageResult {
 
     let roles = task.list("roles", &[("limit", "1")]).await;
     let needs_role = roles.is_ok() && roles.keys().is_empty() && task.may_write("roles/").await;
-    let issuers = issuer_list::render_table(task, &listed).await;
+    let issuers = issuer_list::render_table(task, &listed).await?;
     let inventory = CertificateInventory::load(task, "").await?;
     let actions = html! {
         @if needs_role {

@@ -7,7 +7,13 @@ use serde_json::{Value, json};
 
 use super::{KEY_TYPES, issuer_list};
 use crate::{
-    client::api::{ApiResponse, json_field, json_str, json_strings},
+    client::{
+        api::{ApiResponse, json_field, json_str, json_strings},
+        responses::{
+            access::MountTuning,
+            engines::{GeneratedCsr, ImportedCa, SignedIntermediate},
+        },
+    },
     layout::{page, text::with_query},
     pages::tasks::{
         duration,
@@ -144,7 +150,7 @@ pub(super) async fn generate_root(task: &TaskRequest) -> PageResult {
     let root_fields = [VALIDITY.initial("315360000"), RAISE_MAX_TTL, ISSUER_NAME];
     let fields = [&SUBJECT_FIELDS[..], &root_fields, &CONSTRAINTS].concat();
     // Without a CA, the mount has issued nothing that its limit was chosen for.
-    let is_first = issuer_list::list_issuers(task).await?.keys().is_empty();
+    let is_first = issuer_list::list_issuers(task).await?.keys.is_empty();
     let form = TaskForm {
         values: json!({ "raise_max_ttl": is_first }),
         ..TaskForm::new(task, "Generate a root CA", "Generate root CA", &fields)
@@ -168,7 +174,7 @@ pub(super) async fn generate_intermediate(task: &TaskRequest) -> PageResult {
     let mut body = form.submitted_body().await?;
     form::set_field(&mut body, "exclude_cn_from_sans", true);
     let response = form.post(GENERATE_CSR_PATH, &body).await?;
-    let csr = json_str(json_field(&response.body, "data"), "csr");
+    let GeneratedCsr { csr } = response.parse_data()?;
     if task
         .user
         .secrets_engines
@@ -252,8 +258,9 @@ pub(super) async fn sign_intermediate(task: &TaskRequest) -> PageResult {
     form::set_field(&mut body, "exclude_cn_from_sans", true);
     let signed = request_certificate(&form, &parent.path, "root/sign-intermediate", body).await?;
 
-    let mut chain = vec![json_str(json_field(&signed.body, "data"), "certificate")];
-    chain.extend(json_strings(signed.field("ca_chain")));
+    let intermediate: SignedIntermediate<'_> = signed.parse_data()?;
+    let mut chain = vec![intermediate.certificate];
+    chain.extend(intermediate.ca_chain);
     chain.dedup();
     let chain = chain.join("\n");
     let imported = task
@@ -305,10 +312,10 @@ async fn request_certificate(
     let ttl = json_str(&body, "ttl").trim_end_matches('s');
     let ttl = ttl.parse::<u64>().unwrap_or_default();
     let tune_path = format!("sys/mounts/{mount}tune");
-    let max_ttl = user.get(&tune_path).await.field("max_lease_ttl").as_u64();
+    let tuning: MountTuning = user.get(&tune_path).await.parse_data()?;
 
     let mut note = String::new();
-    if let Some(max_ttl) = max_ttl.filter(|max_ttl| *max_ttl < ttl) {
+    if let Some(max_ttl) = tuning.max_lease_ttl.filter(|max_ttl| *max_ttl < ttl) {
         let limit_message = format!(
             "The maximum TTL of {mount} is {}",
             duration::format_exact(max_ttl)
@@ -378,8 +385,8 @@ async fn submit_import(form: &TaskForm<'_>, relative_path: &str) -> PageResult {
     let response = form
         .post(relative_path, &form.submitted_body().await?)
         .await?;
-    let is_new = |name: &str| !json_strings(response.field(name)).is_empty();
-    let is_changed = is_new("imported_issuers") || is_new("imported_keys");
+    let imported: ImportedCa = response.parse_data()?;
+    let is_changed = !imported.imported_issuers.is_empty() || !imported.imported_keys.is_empty();
     let notice = if is_changed { "imported" } else { "unchanged" };
     form.task
         .redirect_with_notice(&response, &form.task.section_url("overview", ""), notice)
