@@ -4,7 +4,7 @@
 //! the state on every node, and an index to wait for before a linearizable read.
 //!
 //! Invariants
-//! - This crate never sees plaintext or a key, speaks no HTTP, and knows neither `seal` nor `api`.
+//! - This crate never sees the plaintext of a secret or a key that encrypts stored data; it gets only the TLS configuration of the cluster port. It speaks no HTTP, and knows neither `seal` nor `api`.
 //! - Every import of openraft stays in this crate: its alpha releases change the interface every few weeks.
 //! - An acknowledged command is on the disks of a quorum, synced.
 

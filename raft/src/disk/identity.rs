@@ -1,7 +1,6 @@
 //! The cluster and node that a data directory belongs to: `node.json`.
 //!
-//! In: a data directory. Out: the cluster id, the Raft id and the node's name, written once when the node is
-//! initialized or admitted, and never changed. The file also records the [feature level](super::level).
+//! In: a data directory. Out: the cluster id, the Raft id and the node's name, which are chosen when the node initializes or joins a cluster, and never change. The file also records the [feature level](super::level), which may rise.
 //!
 //! Invariants
 //! - One Raft id belongs to one data directory forever: a wiped directory gets a new id, because the old one stood for votes and acknowledged entries that are gone.
@@ -183,7 +182,7 @@ impl IdentityFile {
 }
 
 impl RaftIdentity {
-    /// Checks that the log or database at `path`, whose format key is `format_value`, belongs to this node and has the supported layout.
+    /// Checks that the log or database at `path` belongs to this node and has the supported layout. `format_value` is the [`keys::format_value`] that it has stored.
     pub(crate) fn check_owns(&self, path: &Path, format_value: &[u8]) -> Result<(), OpenError> {
         let Some((format, owner)) = format_value.split_first_chunk::<4>() else {
             return Err(OpenError::Damaged {
@@ -210,7 +209,7 @@ impl RaftIdentity {
     /// The identity of data directory `dir`; `None` if it has none yet.
     ///
     /// # Errors
-    /// `Damaged` or `UnknownVersion` when there is a file that cannot be trusted; `Io` otherwise.
+    /// `Damaged`, `UnknownVersion` or `UnsupportedLevel` when there is a file that cannot be used; `Io` otherwise.
     pub fn load(dir: &Path) -> Result<Option<Self>, IdentityError> {
         match IdentityFile::read(dir) {
             Ok(file) => Ok(Some(Self {
@@ -228,7 +227,7 @@ impl RaftIdentity {
     /// Writes the identity of data directory `dir`, durably. Writing the same identity again is not an error.
     ///
     /// # Errors
-    /// `Taken` when the directory already has another identity; `Io` otherwise.
+    /// `Taken` when the directory already has another identity; otherwise as [`RaftIdentity::load`].
     pub fn save(&self, dir: &Path) -> Result<(), IdentityError> {
         let path = dir.join(FILE);
         match Self::load(dir)? {
@@ -244,10 +243,10 @@ impl RaftIdentity {
         self.rewrite(dir, 1)
     }
 
-    /// Overwrites the running node's file, whatever it contains. `level` is the node's recorded feature level.
+    /// Overwrites `node.json` whatever it contains, so that a running node can repair the file. `level` is the node's recorded feature level.
     ///
     /// # Errors
-    /// `Io` when it cannot be written.
+    /// `Io` when it cannot be written; `UnsupportedLevel` if this build cannot run at `level`.
     pub fn rewrite(&self, dir: &Path, level: u32) -> Result<(), IdentityError> {
         let file = IdentityFile {
             version: VERSION,

@@ -5,17 +5,20 @@
 //! node.json                identity (identity.rs)
 //! raft.lock                held while a process has the stores open
 //! raft/<number>.seg        the log (log/segments.rs)
-//! raft/DURABLE             lower bound of what was synced (log/witness.rs)
+//! raft/DURABLE             the witness: a lower bound of what was synced (log/witness.rs)
+//! raft/SET-BACK            the log has lost acknowledged entries, and is never opened again
 //! raft/peers.json          written by an operator, removed once it is applied (recovery/)
 //! state/CURRENT            name of the live generation
-//! state/gen-<N>/           RocksDB: the state. CFs `kv`, `kv-b`: opaque key → mod_index u64 BE | value; CF `meta`
+//! state/gen-<N>/           RocksDB: the state. Column families `kv`, `kv-b` and `meta`
 //! state/gen-<N>/DAMAGED    or DIVERGED: the generation needs repair (state/generation_health.rs)
+//! state/diverged/          the last generation that was replaced because it had diverged
 //! snapshots/<index>-<term>-<node>/   RocksDB checkpoint of a generation, and its metadata (META)
 //! snapshots/held-<N>/      checkpoint that is being read; removed at start
 //! recv/                    a snapshot that another node is sending; removed at start
 //! ```
-//! Changing anything here makes existing data directories unreadable. A new layout needs a new [`FORMAT`] and a feature level
-//! (`node/schema/README.md`), and the old one must still be read.
+//! A *generation* is one RocksDB database that holds the whole state. Installing a snapshot creates the next one.
+//!
+//! Changing a name or an encoding here makes existing data directories unreadable. A new layout needs a new [`FORMAT`] and a feature level (`node/schema/README.md`), and the old one must still be read.
 
 /// Layout version stored in every record of the log, and in the state under [`META_FORMAT`]; any other number is refused.
 pub(crate) const FORMAT: u32 = 1;
@@ -32,7 +35,7 @@ pub(crate) const CURRENT_FILE: &str = "CURRENT";
 pub(crate) const FIRST_GENERATION: u64 = 1;
 /// In a generation's directory: a checksum has failed. Its text is the reason.
 pub(crate) const DAMAGED_FILE: &str = "DAMAGED";
-/// In a generation's directory: its digest differed from the majority's. Its text is the reason.
+/// In a generation's directory: the hash of its data differed from that of a majority of voters. Its text is the reason.
 pub(crate) const DIVERGED_FILE: &str = "DIVERGED";
 /// Directory of local snapshots.
 pub(crate) const SNAPSHOT_DIR: &str = "snapshots";
@@ -40,7 +43,7 @@ pub(crate) const SNAPSHOT_DIR: &str = "snapshots";
 pub(crate) const SNAPSHOT_META_FILE: &str = "META";
 /// Directory of the snapshot that is being received.
 pub(crate) const RECEIVE_DIR: &str = "recv";
-/// The witness file inside [`LOG_DIR`].
+/// Inside [`LOG_DIR`]: the witness, which records how many changes of the log were synced.
 pub(crate) const WITNESS_FILE: &str = "DURABLE";
 
 /// Inside [`LOG_DIR`]: marks a log that lacks entries which the node had acknowledged; its text says which. Such a log is never opened again.
@@ -48,7 +51,7 @@ pub(crate) const ROLLED_BACK_FILE: &str = "SET-BACK";
 
 /// State database: opaque key → `mod_index u64 BE | value`.
 pub(crate) const CF_KV: &str = "kv";
-/// State database: like [`CF_KV`]. One of the two is live, and a restore stages its rows in the other.
+/// State database: like [`CF_KV`]. One of the two is *live* and serves reads; a restore uploads (*stages*) its data to the other.
 pub(crate) const CF_KV_B: &str = "kv-b";
 /// State database: the keys below.
 pub(crate) const CF_META: &str = "meta";
@@ -61,13 +64,13 @@ pub(crate) const META_APPLIED: &[u8] = b"applied";
 pub(crate) const META_MEMBERSHIP: &[u8] = b"membership";
 /// State: id of the last entry of the snapshot that this generation was installed from; absent if it did not come from a snapshot.
 pub(crate) const META_INSTALLED: &[u8] = b"installed";
-/// State: number of `Put` operations ever applied, u64 BE.
+/// State: the [put count](crate::RaftState::put_count), u64 BE.
 pub(crate) const META_PUT_COUNT: &[u8] = b"put_count";
 /// State: `restores u64 BE | id 16` of the last restore; absent before the first. [`CF_KV`] is live while `restores` is even.
 pub(crate) const META_RESTORED: &[u8] = b"restored";
 /// State: the restore in progress, see [`crate::types::restore::StagedRestore`].
 pub(crate) const META_STAGING: &[u8] = b"staging";
-/// State: `since u64 BE | through u64 BE`: the rows of [`no_effect_key`] and [`restore_key`] are complete for `(since, through]`.
+/// State: `since u64 BE | through u64 BE`: the change stream's markers, [`no_effect_key`] and [`restore_key`], are complete for the log indexes `(since, through]`.
 pub(crate) const META_TRACKED: &[u8] = b"tracked";
 
 const NO_EFFECT_PREFIX: u8 = b'V';
@@ -87,7 +90,7 @@ pub(crate) fn segment_number(name: &str) -> Option<u64> {
     (segment_file(number) == name).then_some(number)
 }
 
-/// State meta CF: request ids and outcomes of the run of commands that ends at `index`.
+/// State meta CF: request ids and outcomes of the run of consecutive commands that ends at `index`; see `state/idempotency.rs`.
 pub(crate) fn request_key(index: u64) -> [u8; 9] {
     indexed_key(REQUEST_PREFIX, index)
 }
@@ -129,7 +132,7 @@ pub(crate) fn request_index(key: &[u8]) -> Option<u64> {
     be_u64(key.strip_prefix(&[REQUEST_PREFIX])?)
 }
 
-/// The live family after `restores` restores.
+/// The live column family after `restores` restores.
 pub(crate) fn live_family_after(restores: u64) -> &'static str {
     if restores.is_multiple_of(2) {
         CF_KV
@@ -138,7 +141,7 @@ pub(crate) fn live_family_after(restores: u64) -> &'static str {
     }
 }
 
-/// The family that is not live after `restores` restores. It holds the staged rows of a restore in progress, or else leftovers.
+/// The column family that is not live after `restores` restores. It holds the staged data of a restore in progress, or else replaced or abandoned data that is yet to be deleted.
 pub(crate) fn staging_family_after(restores: u64) -> &'static str {
     live_family_after(restores + 1)
 }

@@ -1,6 +1,6 @@
-//! Checks RocksDB's manifest before RocksDB reads it: a write torn by a power failure is truncated, and any other damage is refused.
+//! Checks RocksDB's manifest, its log of changes to the set of table files, before RocksDB reads it: a write torn by a power failure is truncated, and any other damage is refused.
 //!
-//! A record is written only after the previous one is synced. So the last record was never acknowledged, and may be damaged anywhere, whatever the order in which its pages reached the disk. A damaged record that is followed by others was synced, and its content is lost.
+//! A record is written only after the previous one is synced. So only the last record can be torn, and it may then be damaged anywhere, whatever the order in which its pages reached the disk. A damaged record that is followed by others was synced, and its content is lost.
 //!
 //! RocksDB cannot distinguish the two cases: it refuses the first, and in the second may continue as if the record had never existed. Also, version 11.8.1 loops forever when it finds a record of a recycled log in a log that did not begin with one (`db/log_reader.cc`, `ReadPhysicalRecord`); one flipped bit in a record's kind is enough.
 //!

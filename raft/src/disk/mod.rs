@@ -1,8 +1,8 @@
 //! Everything a node stores on disk for Raft. Log and state are opened together, checked against each other, and closed together.
 //!
 //! Invariants
-//! - One process at a time: a lock file is held as long as the stores are open.
-//! - The state is never ahead of the durable log, and agrees with it on the last applied entry. Anything else means that data was lost or swapped, and is refused with advice on how to rejoin.
+//! - One writer at a time: a lock file is held as long as the stores are open. Only read-only users share it.
+//! - The state is never ahead of the durable log, and agrees with it on the last applied entry. The exception is a snapshot whose installation a crash has interrupted, which is completed when the stores are opened. Anything else means that data was lost or swapped, and is refused with advice on how to rejoin.
 
 pub mod format0;
 pub(crate) mod identity;
@@ -190,7 +190,7 @@ impl Stores {
         let applied = self.state.position().borrow().applied;
         let installed = self.state.installed_log_id().map_err(io_error)?;
         match applied {
-            // Only if nothing was applied after the installation: otherwise the log has those entries, and with them the purge.
+            // Only if nothing was applied after the installation. Otherwise the log must hold those later entries, and its purge preceded them.
             Some(applied) if Some(applied) == installed => {
                 if self
                     .log
@@ -294,7 +294,7 @@ pub struct LogRow {
 /// The payload of a log entry.
 #[derive(Clone, Debug)]
 pub enum LogContent {
-    /// A leader's first entry, or one that only takes an index.
+    /// An entry without a payload, such as a new leader's first.
     Blank,
     /// A command: opaque keys and values.
     Command(Command),
@@ -359,7 +359,7 @@ impl ReadOnlyStores {
     /// Every key of the state as of its last flush: after a crash the newest entries are in the log only.
     ///
     /// # Errors
-    /// When the state cannot be read. A damaged row is reported as an error item.
+    /// When the state cannot be read. A damaged key-value pair is reported as an error item.
     pub fn state(&self) -> io::Result<impl Iterator<Item = io::Result<StateRow>> + '_> {
         let live = state::live_family(&self.state)?;
         let rows = |family: &'static str, reported_family: &'static str| -> io::Result<_> {

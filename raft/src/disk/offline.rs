@@ -122,7 +122,7 @@ impl OfflineState {
         )
     }
 
-    /// Calls `visit` with key, log index of the last write and value of every row, in key order. Blocks.
+    /// Calls `visit` with the key, the log index of the last write and the value of every key-value pair ("row"), in key order. Blocks.
     ///
     /// # Errors
     /// Errors from `visit`, or a damaged state.
@@ -142,7 +142,7 @@ struct OnDiskState {
 }
 
 impl OnDiskState {
-    /// Opens the live generation, or the snapshot whose installation a crash has interrupted. Also returns its path.
+    /// Opens the state's current database, or the snapshot whose installation a crash has interrupted. Also returns its path.
     fn open(dir: &Path, identity: &RaftIdentity) -> Result<(PathBuf, Self), OpenError> {
         let state_dir = dir.join(STATE_DIR);
         let Some(number) = current_generation(&state_dir)? else {

@@ -1,8 +1,8 @@
 //! How the state's RocksDB is opened, and the identity it carries.
 //!
 //! Invariants
-//! - Synced data is never dropped silently: `manifest.rs` checks first, and RocksDB gets an intact manifest.
-//! - A database of another node, another cluster or another layout is refused.
+//! - Synced data is never dropped silently: `manifest.rs` checks the manifest before RocksDB reads it.
+//! - A node refuses a database of another node, another cluster or another layout: see [`check_identity`].
 
 use std::{
     io,
@@ -59,7 +59,7 @@ fn family_descriptors_with(
         // Evict a file's blocks from the cache when it is deleted. Otherwise listings, which read every new file, fill the cache with blocks of deleted ones. The crate has no setter for this option.
         let mut options =
             Options::default().get_options_from_string("uncache_aggressiveness=10000")?;
-        // Otherwise releasing a digest's snapshot causes files to be rewritten, unthrottled, only to clear their sequence numbers.
+        // Otherwise releasing the RocksDB snapshot of `state/digest.rs` causes files to be rewritten, unthrottled, only to clear their sequence numbers.
         options = options.get_options_from_string("bottommost_file_compaction_delay=4294967295")?;
         // All families are flushed when one is full, and stored responses should not be what triggers that.
         let buffer = if *name == CF_META { 8 << 20 } else { 32 << 20 };
@@ -80,7 +80,7 @@ const L0_COMPACTION_TRIGGER: i32 = 12;
 /// One block cache for all live states. Otherwise each column family of each database would have its own.
 static SHARED_BLOCK_CACHE: LazyLock<Cache> =
     LazyLock::new(|| Cache::new_lru_cache(BLOCK_CACHE_BYTES));
-/// The block cache serves only listings and bookkeeping; rows are cached individually (`state/row_cache.rs`). A miss costs one system call, because the kernel caches the files.
+/// The block cache serves only listings and bookkeeping; values are cached individually (`state/value_cache.rs`). A miss costs one system call, because the kernel caches the files.
 const BLOCK_CACHE_BYTES: usize = 8 << 20;
 
 /// Options for data that will not be read again soon, so that it evicts nothing from the block cache.
@@ -97,7 +97,7 @@ pub(crate) fn prefix_read_options(prefix: &[u8]) -> ReadOptions {
     options
 }
 
-/// Options for reading one row, which belongs in the row cache and not in the block cache. Created once, because every request reads.
+/// Options for reading one value, which belongs in the value cache and not in the block cache. Created once, because every request reads.
 pub(crate) fn point_read_options() -> &'static ReadOptions {
     static ROW: LazyLock<ReadOptions> = LazyLock::new(uncached_read_options);
     &ROW
@@ -173,7 +173,7 @@ pub(crate) fn open_read_only(path: &Path) -> Result<DB, OpenError> {
         .map_err(|error| open_error(path, error))
 }
 
-/// Opens a database read-only and reads all blocks of its table files from the disk, which verifies their checksums. `throttle` is called with the size of each row.
+/// Opens a database read-only and reads all blocks of its table files from the disk, which verifies their checksums. `throttle` is called with the size of each key-value pair.
 pub(crate) fn read_every_block(path: &Path, throttle: ReadThrottle<'_>) -> io::Result<DB> {
     manifest::check(path, Access::ReadOnly).map_err(io::Error::other)?;
     let mut options = db_options();
@@ -265,7 +265,7 @@ pub(crate) fn database_size(db: &DB) -> DatabaseSize {
 #[derive(PartialEq, Eq)]
 pub(crate) enum Ownership {
     ThisNode,
-    /// It has no format key yet. The caller claims a new database.
+    /// It has no format key yet. The caller writes this node's into a new database.
     Unclaimed,
 }
 

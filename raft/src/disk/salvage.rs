@@ -1,7 +1,7 @@
 //! Opens a data directory whose state is damaged and whose log is not.
 //!
 //! Invariants
-//! - A log that is damaged, or that lacks entries which the state has applied, is refused: its vote could undo a write.
+//! - A log that fails its start-up checks, or that lacks entries which the state has applied, is refused: the node's vote could undo an acknowledged write.
 //! - A state that can be neither rebuilt here nor fetched from another member is refused, and its files stay.
 
 use std::{io, path::Path, sync::Arc};
@@ -19,7 +19,7 @@ use crate::types::{
 };
 
 impl Stores {
-    /// Like [`Stores::reopen`], for a node that will run. A damaged state is rebuilt from the node's own snapshot and log if these are intact. Otherwise a state that does not open is [withheld](RaftState::is_withheld) until Raft has fetched another member's.
+    /// Like [`Stores::reopen`], for a node that will run. A damaged state is rebuilt from the node's own snapshot and log if these are intact. Otherwise a state that does not open is [withheld](RaftState::is_withheld), so that every read fails, until Raft has fetched another member's.
     ///
     /// # Errors
     /// Those of [`Stores::reopen`]; for a state that does not open, only if it cannot be rebuilt and there is no other member.
@@ -86,7 +86,7 @@ impl Stores {
 }
 
 fn rebuild_if_damaged(state: &RaftState, log: &LogStore) {
-    // A diverged state is not rebuilt locally: the snapshot may contain its wrong rows.
+    // A state that differs from the majority's is not rebuilt locally: the snapshot may contain the same wrong data.
     let Some(damage) = state
         .damage()
         .filter(|damage_found| damage_found.kind == DamageKind::State)

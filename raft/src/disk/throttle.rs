@@ -1,4 +1,4 @@
-//! Throttles and cancels long reads: scrubs and digests.
+//! Throttles and cancels long reads: the verification of all checksums (a scrub), and the hashing of the state (a digest).
 
 use std::io;
 

@@ -5,7 +5,7 @@
 //! Invariants
 //! - Only entries covered by a snapshot on this disk are purged (openraft checks that as well).
 //! - A responsive member that lags does not lose the log that it still needs, within [`MAX_HELD_BYTES`]. Otherwise a member that has just received a snapshot would need the next one, forever.
-//! - The same holds for a consumer of the change stream, within the same bound and while the disk has enough free space.
+//! - The same holds for a consumer of the change stream (`disk/state/change_stream.rs`), within the same bound and while the disk has enough free space.
 //! - A failure (a full disk) loses only the snapshot, which is retried.
 
 use std::{
@@ -41,7 +41,7 @@ use crate::{
 
 /// Maximum bytes of log kept for lagging members.
 const MAX_HELD_BYTES: u64 = 1 << 30;
-/// The hold of a node whose change stream has no consumer.
+/// Stands for `None` in [`crate::Raft::hold_changes`]: no consumer of the change stream needs log entries to be kept.
 pub(crate) const NO_HOLD: u64 = u64::MAX;
 /// No log is kept for a member that has not responded for this many election timeouts. It catches up by snapshot if necessary.
 const UNREACHABLE_ELECTION_TIMEOUTS: u32 = 5;
@@ -133,7 +133,7 @@ impl CompactionInputs {
     }
 }
 
-/// Takes snapshots and purges the log until cancelled.
+/// Takes snapshots and purges the log until cancelled. `change_stream_hold` is the index set by [`crate::Raft::hold_changes`].
 pub(crate) async fn run(
     cluster: ClusterHandle,
     vitals: Arc<RaftVitals>,
@@ -237,7 +237,7 @@ impl CompactionTask {
             );
         }
 
-        // A flush that finds the disk full stops the state. RocksDB's threads are not simulated.
+        // After a flush that finds the disk full, RocksDB refuses writes. Its threads are not simulated.
         if has_free_space
             && !IS_SIMULATED
             && self.memtable_sample.taken_at.elapsed() >= QUIET_PERIOD
@@ -246,7 +246,7 @@ impl CompactionTask {
         }
     }
 
-    /// Flushes the memtables and shrinks the log's tail if a write load has ended.
+    /// Flushes the memtables and evicts log entries from memory if a write load has ended.
     async fn release_memory(&mut self) {
         let state = Arc::clone(&self.state);
         let previous_bytes = self.memtable_sample.bytes;
@@ -359,7 +359,7 @@ impl CompactionTask {
     }
 
     async fn purge(&mut self) {
-        // A log that was never purged may be the last intact copy.
+        // A log that was never purged can rebuild the whole state, so it may be the last intact copy.
         if self.state.damage().is_some() && self.log.last_purged().is_none() {
             return;
         }

@@ -28,7 +28,7 @@ impl From<ReportedHealth> for HealthReply {
             room: health.free_space.to_u32(),
             sync_us: health.median_sync_us.unwrap_or(0),
             running_us: health.in_flight_sync_us,
-            // Only this flag keeps a leader of version 0.1.0 from transferring leadership to a damaged node.
+            // Version 0.1.0 does not know `damaged`, so only `stopping` keeps such a leader from transferring leadership to a damaged node.
             stopping: health.stopping || health.damaged,
             min_level: health.min_level,
             max_level: health.max_level,

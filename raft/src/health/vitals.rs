@@ -1,9 +1,9 @@
-//! This node's health: free disk space, sync latency, apply backlog; and the decisions based on it, as pure functions.
+//! This node's health measurements (its *vitals*): free disk space, sync latency, apply backlog; and the decisions based on them, as pure functions.
 //!
 //! Invariants
-//! - The check before a proposal reads one atomic number.
+//! - The check before a proposal reads two atomics and takes no lock.
 //! - A node that is low on disk space accepts no proposals; one that has almost none accepts no entries either. No data is lost by that, because a refused write was not acknowledged.
-//! - Leadership moves only to a node that is known to be healthier, and a node that transferred it waits before it does so again: two slow nodes do not pass it back and forth.
+//! - Leadership moves only to a node that reports better health, except that a leader with a nearly full disk also accepts one that reports nothing. A node that transferred it waits before it does so again for the same reason (`watchdog.rs`): two slow nodes do not pass it back and forth.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering},
@@ -26,7 +26,7 @@ const MAX_SUCCESSOR_LAG_ENTRIES: u64 = 1000;
 /// Free space on the data directory's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FreeSpace {
-    /// At or above the reserve.
+    /// At or above the *reserve*, the number of bytes to keep free.
     #[default]
     Sufficient,
     /// Below the reserve: the node avoids leading, and accepts no proposals.
@@ -98,6 +98,7 @@ pub(crate) struct RaftVitals {
     in_flight_sync_us: AtomicU64,
     stopping: AtomicBool,
     damaged: AtomicBool,
+    /// The feature level on record in `node.json`.
     recorded_level: AtomicU32,
 }
 
@@ -205,7 +206,7 @@ pub(crate) enum UnfitToLead {
     NoRoom,
     /// A sync has been in flight for too long.
     Hangs,
-    /// Its syncs take longer than a heartbeat.
+    /// Its median sync takes longer than the heartbeat interval.
     Slow,
 }
 

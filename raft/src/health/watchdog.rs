@@ -1,6 +1,6 @@
 //! The task that updates [`RaftVitals`] and transfers leadership when this node should not lead.
 //!
-//! In: free disk space, the log's sync durations, the appended and applied indexes. Out: the vitals, and leadership transfers to a voter that reports better health.
+//! In: free disk space, the log's sync durations, the appended and applied indexes. Out: the updated measurements, and leadership transfers to the voter that [`choose_successor`] picks.
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -100,7 +100,7 @@ impl Watchdog {
     fn update_backlog(&self) {
         let last = self.log.last_log_id().map_or(0, |id| id.index);
         let unapplied = last.saturating_sub(self.state.applied());
-        // A halted state would apply no proposal, so report a full backlog to refuse them.
+        // A state that is halted until a repair would apply no proposal, so report a full backlog to refuse them.
         let is_halted = self.state.is_halted();
         self.vitals
             .set_backlog(if is_halted { u64::MAX } else { unapplied });
@@ -224,7 +224,7 @@ impl Watchdog {
                     let lag = last.saturating_sub(matched_log_id.map_or(0, |id| id.index));
                     (RaftId(id), lag)
                 })
-                // A transfer blocks all writes until the target takes over, which it cannot do if it lacks a damaged entry.
+                // A transfer blocks all writes until the target takes over, which it cannot do if it lacks an entry that is damaged in this node's log.
                 .filter(|(_, lag)| !is_log_damaged || *lag <= uncommitted)
                 .collect()
         });

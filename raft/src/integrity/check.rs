@@ -1,8 +1,8 @@
-//! One member's part in a verification: its digest, then its scrub, on a blocking thread while the coordinator polls.
+//! A *check* is one member's part in a verification (`compare.rs`): it hashes its state (the *digest*), and then, if requested, verifies all its checksums (the *scrub*). It runs on a blocking thread while the coordinator polls.
 //!
 //! Invariants
 //! - Checks are bounded in number, and one whose coordinator has stopped polling is cancelled.
-//! - A verdict applies to the generation whose digest it is about, never to one that has replaced it.
+//! - A *verdict*, the coordinator's result of comparing the digests, applies to the database that was hashed, never to one that has replaced it.
 
 use std::{
     collections::BTreeMap,
@@ -182,6 +182,7 @@ impl IntegrityMonitor {
         PeerReply::Check(reply)
     }
 
+    /// Records the verdict. If this node's digest differs from the majority's, its state refuses all reads until it is repaired.
     fn apply_verdict(&self, verdict: CheckVerdict, own_digest: &StateDigest) {
         let index = own_digest.index;
         *lock(&self.last_comparison_at) = Some(runtime::Instant::now());

@@ -1,9 +1,9 @@
-//! Coordinates a verification. Any member can be the coordinator.
+//! Coordinates a verification: every member hashes its state at the same log index (its *digest*), and may also verify its checksums (a *scrub*). The *verdict* is the digest of a majority of voters. Any member can be the coordinator.
 //!
 //! ```text
 //! StartCheck to every member ─► propose an empty command ─► PollCheck until all are done ─► PollCheck with the verdict
 //! ```
-//! The command's request id identifies the verification, and its log index is where digests are computed. To a member that did not receive `StartCheck`, or that runs an older version, it is an ordinary command: no format changes, and a replay of the log computes nothing.
+//! The command's request id identifies the verification (`round` in the calls), and its log index is where digests are computed. To a member that did not receive `StartCheck`, or that runs an older version, it is an ordinary command: no format changes, and a replay of the log computes nothing.
 
 use std::{sync::Arc, time::Duration};
 

@@ -25,7 +25,7 @@ const TRANSFER_ELECTION_TIMEOUTS: u32 = 3;
 /// Election timeouts for each step of a local repair.
 const STEP_ELECTION_TIMEOUTS: u32 = 10;
 
-/// Election timeouts before a damaged state is scrubbed again. The pause doubles up to [`MAX_RECHECK_DELAY`].
+/// Election timeouts before the checksums of a damaged state are verified again. The pause doubles up to [`MAX_RECHECK_DELAY`].
 const FIRST_RECHECK_ELECTION_TIMEOUTS: u32 = 5;
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(3600);
 
@@ -154,7 +154,7 @@ impl IntegrityMonitor {
         Err(failure)
     }
 
-    /// Members that report an intact state: voters first, with the leader last among them because it is busier.
+    /// Members that report no damage: voters first, with the leader last among them because it is busier. For a state that differed from the majority's, only voters of that majority, if any is known.
     async fn repair_sources(&self, kind: DamageKind) -> Vec<u64> {
         let own_id = self.cluster.raft_id;
         let leader = self.cluster.leader();
@@ -244,7 +244,7 @@ impl IntegrityMonitor {
         scrubbed.await
     }
 
-    /// Scrubs a damaged state again while no repair succeeds: the read error may have been transient.
+    /// Verifies the checksums of a damaged state again while no other member can supply a copy: the read error may have been transient.
     pub(super) async fn recheck_damage(self: Arc<Self>) {
         let mut contained = self.contained_damage.subscribe();
         let mut delay = self.election_timeouts(FIRST_RECHECK_ELECTION_TIMEOUTS);

@@ -1,4 +1,4 @@
-//! The results of a verification, and the verdict on a set of digests as a pure function.
+//! The results of a verification, and the comparison of the members' *digests* (hashes of their states) as a pure function.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterVerification {
-    /// Log index at which the digests were computed. `None`: there was no quorum, so the members only scrubbed.
+    /// Log index at which the digests were computed. `None`: no entry could be committed, for example without a quorum, so the members only verified their checksums.
     pub index: Option<u64>,
     /// Every member, by Raft id.
     pub members: Vec<MemberVerification>,
@@ -74,7 +74,7 @@ impl VerifyStatus {
     }
 }
 
-/// Scrubs, comparisons and repairs of one node since it started.
+/// Scrubs (verifications of all checksums), comparisons of digests and repairs of one node since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct IntegrityStats {

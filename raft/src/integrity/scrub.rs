@@ -1,4 +1,4 @@
-//! Verifies all of this node's data by reading it from the disk: state, local snapshot and log.
+//! The *scrub*: verifies the checksums of all this node's data by reading it from the disk: state, local snapshot and log.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -29,7 +29,7 @@ const MAX_INTERVAL: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// How often and how fast a node verifies its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubOptions {
-    /// Longest time between two scrubs, and between two comparisons of digests. `None`: this node starts neither by itself.
+    /// Longest time from the end of one scrub to the start of the next, and likewise for comparisons of the members' states. `None`: this node starts neither by itself.
     pub interval: Option<Duration>,
     /// Read rate of a throttled scrub or digest. 0: unlimited.
     pub bytes_per_second: u64,
@@ -187,7 +187,7 @@ impl IntegrityMonitor {
         Ok(ScrubReport { bytes, damage })
     }
 
-    /// Fails if the disk is nearly full: a scrub of the state begins with a flush, and a flush that finds the disk full stops the state.
+    /// Fails if the disk is nearly full: a scrub of the state begins with a flush, and after a flush that finds the disk full, RocksDB refuses writes.
     pub(super) fn check_free_space(&self) -> io::Result<()> {
         if self.vitals.free_space() == FreeSpace::Sufficient {
             return Ok(());

@@ -7,7 +7,7 @@ use std::{
 
 /// Bytes between two checks of clock and cancellation.
 const SLICE_BYTES: u64 = 128 << 10;
-/// Added for each row: small rows cost processor time, not bandwidth.
+/// Added for each key-value pair or log record: small ones cost processor time, not bandwidth.
 const ROW_COST_BYTES: u64 = 64;
 /// Longest sleep without a check of cancellation.
 pub(super) const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -19,7 +19,7 @@ pub(super) enum ThrottleSlice {
     Ended,
 }
 
-/// Limits the read rate of one scrub or digest, and checks for its cancellation.
+/// Limits the read rate of one scrub (verification of checksums) or digest (hash of the state), and checks for its cancellation.
 pub(super) struct ScrubThrottle<'a> {
     /// 0: unlimited.
     bytes_per_second: u64,
@@ -38,7 +38,7 @@ impl<'a> ScrubThrottle<'a> {
         }
     }
 
-    /// Accounts for one row or record, and sleeps at the end of a slice. Idle time earns no burst.
+    /// Accounts for one key-value pair or log record, and sleeps at the end of a slice. Idle time earns no burst.
     pub(super) fn consume(&mut self, bytes: usize) -> io::Result<ThrottleSlice> {
         self.slice_bytes += bytes as u64 + ROW_COST_BYTES;
         if self.slice_bytes < SLICE_BYTES {

@@ -3,7 +3,7 @@
 //! In: openraft's metrics on the leader, the operator's settings. Out: the [`AutopilotView`] that decisions are based on; the health of every member for `autopilot/state`.
 //!
 //! Invariants
-//! - No tracked state outlives this node's leadership, except that an operator chose it as the leader.
+//! - The members' health history does not outlive this node's leadership. The settings, the transfer cooldown, the last reports of damage and an operator's choice of this leader do.
 //! - Tracking of each member restarts with each election: openraft's replication metrics exist only on the leader.
 
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
@@ -36,11 +36,11 @@ pub struct ServerHealth {
     pub voter: bool,
     /// Whether it is the leader.
     pub leader: bool,
-    /// Whether it has responded within the operator's last-contact threshold.
+    /// Whether `last_contact` is within the operator's last-contact threshold.
     pub alive: bool,
     /// Whether it responds and keeps up, by the operator's thresholds, and reports no damage.
     pub healthy: bool,
-    /// Time since its last response. If it has never responded, the time since it became a member or this node became the leader. Zero for the leader.
+    /// Time since its last response. If it has never responded, the time since it became a member or this node became the leader, whichever is later. Zero for the leader.
     pub last_contact: Duration,
     /// Term of the last entry known to be replicated to it.
     pub last_term: u64,

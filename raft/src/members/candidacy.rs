@@ -1,10 +1,10 @@
-//! Decides whether this node may campaign, and detects its removal from the cluster.
+//! Decides whether this node may campaign (start an election), and prompts the detection of its removal from the cluster.
 //!
-//! In: the membership, free disk space, the time since the last contact with a leader, the members' responses to probes. Out: openraft's switch for elections, which only this module sets; the notification that this node was removed.
+//! In: the membership, this node's health, the time since the last contact with a leader. Out: openraft's switch for elections, which after start-up only this module sets; probes of the members, whose refusals `net` records.
 //!
 //! Invariants
-//! - A node that should not lead waits longer before it campaigns, and then does: a cluster of such nodes has a leader.
-//! - Only a leader with a fresh quorum reports that a node was removed, and it must do so for some time without the node hearing from any leader in between. A single report from a leader that is just being replaced is not enough.
+//! - A node that is outdated, damaged or ineligible to lead waits longer before it campaigns, and then does: a cluster of such nodes has a leader. A node does not campaign at all while it is stopping, its disk is critically full, or it lacks the membership of a quorum recovery.
+//! - Only a leader with a fresh quorum reports that a node was removed, and it must do so for some time without the node hearing from any leader in between (`removal_reason` in `net/cluster.rs`). A single report from a leader that is just being replaced is not enough. The exception is a node that a quorum recovery has left out: one report from the recovered cluster suffices.
 
 use std::time::Duration;
 
@@ -107,7 +107,7 @@ pub(crate) async fn run(members: MembershipManager) {
     }
 }
 
-/// Sends a request to every other member. A leader that knows that this node was removed reports it in the handshake, and the dialer records that.
+/// Sends a request to every other member: `Standing`, the query for its vote, which has no effect. A leader that knows that this node was removed reports it in the handshake, and the dialer records that.
 async fn probe_membership(members: &MembershipManager) {
     let Some(links) = &members.cluster.links else {
         return;

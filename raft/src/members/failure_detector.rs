@@ -1,4 +1,4 @@
-//! Detects that the leader's process has exited, so that followers need not wait until its lease expires.
+//! Detects that the leader's process has exited, so that followers need not wait until its *lease* expires: the time after its last message during which a follower refuses to vote for another node.
 //!
 //! In: closed connections from the leader. Out: an election as soon as a majority has detected the same.
 //!
@@ -8,8 +8,7 @@
 //! - Only an address that *refuses* the connection counts; a timeout, a reset or a response does not.
 //! - Nothing is decided here: this only calls an election earlier, by Raft's own rules. No read relies on a lease, so ending one early costs stability at worst, never safety.
 //!
-//! Source: openraft `Raft::handle_transfer_leader`, which ends the lease of the leader named, and nothing else unless
-//! this node is the target; dissertation §4.2.3 (disruptive servers), §9.6 (pre-vote).
+//! Source: openraft `Raft::handle_transfer_leader`, which ends the lease of the leader named, and nothing else unless this node is the target; Ongaro's dissertation §4.2.3 (disruptive servers), §9.6 (pre-vote).
 
 use std::{
     sync::{

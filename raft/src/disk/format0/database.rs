@@ -65,7 +65,7 @@ pub(super) fn open(path: &Path, known_families: &[&str]) -> io::Result<DB> {
     DB::open_cf_for_read_only(&options, path, families, false).map_err(io::Error::other)
 }
 
-/// Rejects a write-ahead log that contains a record type of a recycled log: none was ever written, and RocksDB would read it in an endless loop.
+/// Rejects a write-ahead log that contains one of the record types (5 to 8, 11, 131) that RocksDB uses only when it recycles log files. Recycling was never enabled, so such a record is damage, and RocksDB would read it in an endless loop.
 fn check_record_kinds(path: &Path) -> io::Result<()> {
     let (file, mut block) = (File::open(path)?, Vec::with_capacity(WAL_BLOCK_BYTES));
     while (&file)
@@ -91,7 +91,7 @@ fn check_record_kinds(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads the row `key` of `meta` and parses it with `parse`.
+/// Reads the value of `key` in `meta` and parses it with `parse`.
 pub(super) fn read_meta<T>(
     db: &DB,
     key: &[u8],
@@ -112,7 +112,7 @@ pub(super) fn read_log_id(db: &DB, key: &[u8]) -> io::Result<Option<LogId>> {
     read_meta(db, key, |row| LogIdProto::decode(row).ok().map(LogId::from))
 }
 
-/// Checks the format row, `layout u32 BE | cluster id 16 | raft id u64 BE`: its layout must be one of `layouts`, and the rest must begin with `owner`.
+/// Checks the value of the format key, `layout u32 BE | cluster id 16 | raft id u64 BE`: its layout must be one of `layouts`, and the rest must begin with `owner`, the expected cluster id with or without the Raft id.
 pub(super) fn check_owner(db: &DB, layouts: &[u32], owner: &[u8]) -> io::Result<()> {
     let parse = |row: &[u8]| {
         let (layout, rest) = row.split_first_chunk()?;

@@ -36,7 +36,7 @@ pub(super) struct Format0Directory {
     pub(super) identity: RaftIdentity,
     pub(super) state: DB,
     pub(super) position: StatePosition,
-    /// The entries that `state` has not applied.
+    /// The log entries that `state` has not applied.
     pub(super) tail: Vec<RaftEntry>,
     _lock: Option<File>,
 }
@@ -140,7 +140,7 @@ pub(crate) fn newest_snapshot(dir: &Path) -> io::Result<Option<(LogId, PathBuf)>
     Ok(newest)
 }
 
-/// Returns the entries after `applied`, or an error if log and state disagree. `log` must have been read starting at the index of `applied`.
+/// Returns the entries after `applied`, or an error if log and state disagree. `log` must have been read starting at the index of `applied`. `installed` is the last entry of the snapshot that the state came from, if any.
 fn unapplied_entries(
     log: Format0Log,
     applied: Option<LogId>,
@@ -161,7 +161,7 @@ fn unapplied_entries(
 
     match entries.first() {
         Some(first) if Some(first.log_id) == applied => Ok(entries.split_off(1)),
-        // The log is purged only after the installation.
+        // The state is a snapshot that was just installed, and the log, which ends before it, was not purged yet.
         None if installed == applied => Ok(entries),
         Some(_) | None => Err(invalid_data(format!(
             "the log does not contain entry {index}, which the state has applied"

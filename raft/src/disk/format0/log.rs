@@ -1,7 +1,6 @@
 //! The log of format 0: column family `log` maps `index u64 BE` to `version u8 | crc32c u32 BE over index and body | body`.
 //!
-//! Invariant: a log that has lost a synced write is refused. RocksDB skips damaged parts of its write-ahead log, so what it
-//! recovers is compared with the witness file and with the bookkeeping rows of the last batch.
+//! Invariant: a log that is found to have lost a synced write is refused. RocksDB skips damaged parts of its write-ahead log, so what it recovers is compared with the *witness*, a separate file that counts the synced write batches, and with the counters that the last batch stored in `meta`.
 
 use std::{fs, io, path::Path};
 
@@ -25,7 +24,7 @@ const CF_LOG: &str = "log";
 const RECORD_VERSION: u8 = 1;
 const WITNESS_MAGIC: &[u8] = b"SRDURBL1";
 
-/// The final entries of a log, and its purge point.
+/// The final entries of a log, and how far it was purged.
 pub(super) struct Format0Log {
     /// The last entry that a snapshot has replaced.
     pub(super) purged: Option<LogId>,
@@ -105,7 +104,7 @@ fn check_witness(path: &Path, batches: u64) -> io::Result<()> {
     }
 }
 
-/// Compares the log with its `trailer` row, which begins with four `u64 BE`: batch number, index after the last entry, first index, number of truncations. The earliest builds wrote no trailer.
+/// Compares the log with the value of its `trailer` key, a summary that begins with four `u64 BE`: batch number, index after the last entry, first index, number of truncations. The earliest builds wrote no trailer, and one that is older than the last batch is ignored.
 fn check_trailer(db: &DB, batches: u64, LogIndex(first): LogIndex) -> io::Result<()> {
     let Some([number, next, trailer_first, truncations]) = read_meta(db, b"trailer", parse_u64s)?
     else {
@@ -138,7 +137,7 @@ fn check_trailer(db: &DB, batches: u64, LogIndex(first): LogIndex) -> io::Result
     Ok(())
 }
 
-/// Checks that no truncation was lost. The row `truncated`, `from u64 BE | up to u64 BE`, gives the range of truncations that must have a row `truncation<number u64 BE>`.
+/// Checks that no truncation was lost. The value of `truncated`, `from u64 BE | up to u64 BE`, gives the range of truncations that must each have a key `truncation<number u64 BE>`. A range that does not end at the last truncation is ignored.
 fn check_truncations(db: &DB) -> io::Result<()> {
     let count = read_counter(db, b"truncations")?;
     let range = read_meta(db, b"truncated", parse_u64s)?;
@@ -156,7 +155,7 @@ fn check_truncations(db: &DB) -> io::Result<()> {
     Ok(())
 }
 
-/// Parses the first `N` numbers (`u64 BE`) of `row`.
+/// Parses the first `N` numbers (`u64 BE`) of a stored value.
 fn parse_u64s<const N: usize>(row: &[u8]) -> Option<[u64; N]> {
     let (chunks, _) = row.as_chunks::<8>();
     Some(chunks.first_chunk::<N>()?.map(u64::from_be_bytes))

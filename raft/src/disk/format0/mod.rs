@@ -1,6 +1,6 @@
-//! Reads data directories of format 0, whose log is a RocksDB database. Only the offline conversion uses this.
+//! Reads data directories of format 0, the earlier disk format whose log is a RocksDB database. Only the offline conversion reads them; a node refuses them. `disk/offline.rs` shares the replay and the search for snapshots.
 //!
-//! In: the directories of stopped nodes of one cluster. Out: the opaque rows that the cluster would serve after its next election.
+//! In: the directories of stopped nodes of one cluster. Out: the opaque key-value pairs that the cluster would serve after its next election.
 //!
 //! Invariants
 //! - Nothing in a directory is created, changed or removed.
@@ -113,7 +113,7 @@ impl Format0Cluster {
         (&self.newest.path, &self.newest.identity)
     }
 
-    /// Number of puts ever applied, which measures the use of the barrier key.
+    /// Number of puts ever applied, which measures how often the barrier key was used to encrypt.
     #[must_use]
     pub fn puts(&self) -> u64 {
         self.replayed.puts
@@ -143,7 +143,7 @@ impl Format0Cluster {
         Some(nodes.map(|info| info.name.clone()).collect())
     }
 
-    /// Calls `visit` with key, log index of the last write and value of every row, in key order. Blocks.
+    /// Calls `visit` with the key, the log index of the last write and the value of every key-value pair ("row"), in key order. Blocks.
     ///
     /// # Errors
     /// Errors from `visit`, or a damaged state.

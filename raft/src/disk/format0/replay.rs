@@ -1,6 +1,6 @@
 //! Applies the end of a log of format 0 to its state, in memory.
 //!
-//! Operations mean the same as in format 1, so the current apply code executes them. Only deduplication is decided here: in format 0 a request id expired by distance in the log, and after a *window* command also by time.
+//! Operations mean the same as in format 1, so the current apply code executes them. Only deduplication is decided here, because the idempotency window (how long a request id is remembered) differed. In format 0 it was a distance in the log. A special entry, the *window command*, enlarged that distance and added a time limit.
 //!
 //! Memory grows with the entries that the state had not flushed, not with the state.
 
@@ -57,7 +57,7 @@ struct Format0CommandHeader {
 #[derive(Clone, Copy)]
 struct RequestAppliedAt {
     index: u64,
-    /// The cluster's clock; `None` before the window command.
+    /// The replicated clock: the latest proposal time among the commands so far. `None` before the window command.
     clock_ms: Option<u64>,
 }
 
@@ -73,14 +73,15 @@ impl RequestAppliedAt {
     }
 }
 
-/// The changes that the unapplied log entries make to the state.
+/// The changes that the unapplied log entries make to the state. Also used for the current format, by `disk/offline.rs`.
 pub(crate) struct ReplayedChanges {
     /// The column family that is live after the replay.
     family: &'static str,
-    /// The family was cleared, so its rows on disk are ignored.
+    /// The column family was cleared, so its content on disk is ignored.
     cleared: bool,
     /// `mod_index` and value of each changed key; `None`: deleted.
     rows: BTreeMap<Bytes, Option<(u64, Bytes)>>,
+    /// The state's [put count](crate::RaftState::put_count) after the replay.
     pub(crate) puts: u64,
 }
 
@@ -154,7 +155,7 @@ fn decode_command(
     Ok((header, command))
 }
 
-/// Finds when the state last applied each of `ids`. Its rows map `i<index u64 BE>` to `request id 16 [| outcome 5 [| clock u64 BE]]`.
+/// Finds when the state last applied each of `ids`. Its `meta` maps `i<index u64 BE>` to `request id 16 [| outcome 5 [| clock u64 BE]]`.
 fn applied_requests(
     directory: &Format0Directory,
     ids: impl Iterator<Item = [u8; 16]>,
@@ -260,7 +261,7 @@ impl ReplayedChanges {
         }
     }
 
-    /// Visits the rows of `state` with the changes merged in, in key order.
+    /// Visits the key-value pairs of `state` with the changes merged in, in key order.
     pub(crate) fn for_each_row(
         &self,
         state: &DB,

@@ -22,7 +22,7 @@ impl LogStore {
         voted_epoch != Epoch::from_term(summary.last.map_or(0, |id| id.leader_id.term))
     }
 
-    /// Whether the log ends before entry `id`, or has a different entry at its index. If that index is purged, an entry of another recovered epoch counts as missing, because it may belong to a fork.
+    /// Whether the log ends before entry `id`, or has a different entry at its index. If that index is purged, only epochs can be compared: `id` counts as missing if it is from a quorum recovery other than that of the last purged entry, because it may belong to another history.
     pub(crate) async fn lacks_entry(&self, id: LogId) -> io::Result<bool> {
         let entries = self.read(id.index, id.index.saturating_add(1), 0).await?;
         if let Some(entry) = entries.first() {

@@ -1,9 +1,8 @@
 //! Distinguishes a member's log from a new one, so that a node that has lost its log never votes under its old Raft id.
 //!
 //! Invariants
-//! - A joiner's log is created, with a vote in term 0, before its identity is saved. The first node votes before it has seal data.
-//!   So a member's log always holds a vote, and one without was lost or replaced.
-//! - A refusal changes nothing on disk.
+//! - A joining node's log is created, with a vote in term 0, before its identity is saved. A cluster's first node votes before it saves `seal.json`, which completes its initialization. So a member's log always holds a vote, and one without was lost or replaced.
+//! - A refusal changes nothing in the log or the state.
 
 use std::{fs, io, path::Path};
 
@@ -88,7 +87,7 @@ pub fn remove_unused_log(dir: &Path) -> Result<bool, OpenError> {
     Ok(true)
 }
 
-/// Removes the log's files but keeps the directory, which may be a mount point. The witness is removed first: without the segment it would report lost writes.
+/// Removes the log's files but keeps the directory, which may be a mount point. The witness (`witness.rs`), whose name has no extension, is removed first: without the segment it would report lost writes.
 fn remove_files(path: &Path) -> io::Result<()> {
     let mut files = Vec::new();
     for entry in fs::read_dir(path)? {

@@ -1,12 +1,12 @@
 //! Writes and syncs the log: group commit without a timer, on the only thread that waits for the disk.
 //!
-//! In: numbered changes, and callbacks that wait for them. Out: all queued changes written as one record, one sync, then the callbacks. Changes that arrive meanwhile wait for the next round.
+//! In: numbered changes (appends, votes, truncations, purges), and callbacks that wait for them. Out: *rounds*: all queued changes written as one record, one sync, then the callbacks. Changes that arrive meanwhile wait for the next round.
 //!
 //! Invariants
 //! - Changes are written in the order of their numbers, and a crash preserves all up to some number and none after it.
 //! - A record is written only after the previous one is synced. So a power failure can tear only the last record, and a record after a damaged one proves that the damaged one was synced (`recover.rs`).
-//! - A callback taken before the sync began is completed by that sync, never earlier.
-//! - A change that no caller waits for is written with the next round, [`IDLE_FLUSH_INTERVAL`] later at the latest.
+//! - A callback succeeds only after its change and all earlier ones are synced.
+//! - A change that no caller waits for is written with the next round, which begins at most [`IDLE_FLUSH_INTERVAL`] after the thread becomes idle.
 //! - A failed write or sync is never retried: the kernel may have dropped the dirty pages, so a later success proves nothing. All waiters and all later changes fail, and the node must stop.
 
 #[cfg_attr(feature = "simulation", path = "flusher/simulated.rs")]
@@ -36,7 +36,7 @@ use crate::{
     },
 };
 
-/// Longest time that a change without a waiter stays in memory.
+/// How long the idle thread waits before it writes the changes that have no waiter.
 const IDLE_FLUSH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Writes and syncs entries together with the log's summary after them.
@@ -61,6 +61,7 @@ pub(crate) struct FlushProgress {
     pub(crate) failure: Option<String>,
 }
 
+/// A caller that waits for its change to be durable: openraft after an append, or any other through a channel.
 pub(super) enum FlushWaiter {
     Append(IOFlushed<TypeConfig>),
     Sync(oneshot::Sender<io::Result<()>>),

@@ -1,11 +1,11 @@
-//! The Raft log in segment files of its own.
+//! The Raft log, stored in a sequence of files (*segments*).
 //!
 //! In: entries, votes and truncations from openraft, in order. Out: entries that are readable immediately, and a callback when they are durable.
 //!
 //! Invariants
 //! - Every change has a sequence number. Changes reach the disk in that order, so vote and entries are never reordered, and a crash preserves all changes up to some number.
 //! - `append` returns when the entries can be read, before they are written. The flusher writes and syncs them on its own thread and then completes the callback. No thread that serves requests waits for the disk here.
-//! - The in-memory tail keeps every entry that may not be written yet. From the tail's first entry on, the content of the files is ignored.
+//! - The *tail*, the newest entries in memory, keeps every entry that may not be written yet. From the tail's first entry on, the content of the files is ignored.
 //! - Nothing more is written after a failed write or sync, or after a leader has shown that acknowledged entries are gone.
 //!
 //! Source: openraft `docs/protocol/io_ordering`; Ongaro's dissertation §10.2.1 (the leader writes in parallel).
@@ -225,7 +225,7 @@ impl LogStore {
         }
         // Sync the recovered records before relying on them: the last run may have died before its sync.
         appender.sync().map_err(io_error)?;
-        // The state may need their disk space to open.
+        // Delete the files that are kept for reuse: the state may need their disk space to open.
         segments.remove_spares(0).map_err(io_error)?;
         witness.record(summary.change_number).map_err(io_error)?;
 
@@ -447,6 +447,7 @@ impl LogStore {
         Ok(())
     }
 
+    /// Removes the entries up to and including `upto`, which a snapshot covers. Their files are freed once this change is durable.
     pub(crate) fn purge(&self, upto: LogId) -> io::Result<()> {
         let mut writer = self.writer()?;
         if upto.index < writer.summary.indexes().start {
@@ -465,7 +466,7 @@ impl LogStore {
         Ok(())
     }
 
-    /// Removes the files of purged entries. With `has_free_space`, those that are worth recycling are kept.
+    /// Removes the files of purged entries. With `has_free_space`, some recent ones are kept to be reused as new segments.
     pub(crate) async fn reclaim(&self, has_free_space: bool) -> io::Result<()> {
         let segments = Arc::clone(&self.0.segments);
         spawn_blocking(move || {

@@ -38,7 +38,7 @@ impl ReadOnlyLog {
             return Err(damaged("the log begins after the end of the state"));
         }
 
-        // A log may end before the state if a snapshot was just installed. Lost writes are detected by the witness.
+        // A log may end before the state if a snapshot was just installed. `check_complete` detects lost writes.
         if let Some(applied) = applied.filter(|id| log_indexes.contains(&id.index)) {
             let logged = segments.read(applied.index..next, 0).unwrap_or_default();
             if logged.first().is_some_and(|entry| entry.log_id != applied) {

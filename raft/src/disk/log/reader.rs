@@ -23,6 +23,7 @@ const MAX_READ_AHEAD_BYTES: usize = 1 << 20;
 pub(super) struct SegmentReader {
     file: File,
     segment: u64,
+    /// Offset at which reading stops.
     pub(super) end: u64,
     /// The bytes that were read last, starting at `window_offset` in the file.
     window: Vec<u8>,

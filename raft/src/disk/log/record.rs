@@ -52,7 +52,7 @@ impl LogSummary {
 /// A record's position, extent and checksum, and the log's summary after it.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct LogRecordHeader {
-    /// Layout version, cluster and node.
+    /// Layout version, cluster id and Raft id, as in [`format_value`](crate::disk::keys::format_value).
     #[prost(bytes = "vec", tag = "1")]
     pub(super) owner: Vec<u8>,
     #[prost(uint64, tag = "2")]

@@ -1,6 +1,6 @@
 //! Start-up: finds the end of the log, or refuses a log that has lost synced data.
 //!
-//! In: the log's directory, which is not changed. Out: its segments and its last intact record. Only the newest segment is read completely; damage inside an older one is found when one of its entries is read.
+//! In: the log's directory, which is not changed. Out: its segments and its last intact record. Only the segment with that record, and any after it, is read completely. Of older ones only the first header is checked; other damage in them is found by a read or by `scrub.rs`.
 //!
 //! Invariants
 //! - A record is written only after the previous one is synced. So only the last one can be torn, whatever the order in which its pages reached the disk, and it was never acknowledged. A broken record that is followed by another is damage.
@@ -69,7 +69,7 @@ fn scan(dir: &Path) -> io::Result<RecoveredLog> {
             Some(previous.ok_or_else(|| damaged_error(unused - 1, "the file contains no record"))?);
     }
 
-    // Walk back to the segment that holds the first entry. Older files are spares.
+    // Walk back to the segment that holds the first entry. Older files are fully purged, and are kept for reuse.
     let mut files = SegmentFiles::default();
     if let Some(last) = &last {
         let indexes = last.summary().indexes();

@@ -1,6 +1,6 @@
-//! Verifies the records of the log's segments, and remembers damage until its segment is purged.
+//! The log's *scrub*: verifies the checksums of all records, and remembers damage until its segment is purged.
 //!
-//! Invariant: nothing is appended to a damaged segment, so a purge can always free it.
+//! Invariant: once the newest segment is known to be damaged, the next record begins a new one, so that a purge can free the damaged one.
 
 use std::{fs::File, io};
 

@@ -1,8 +1,7 @@
-//! The log's files: which one holds an entry, how the newest is appended to, and how old ones are recycled.
+//! The log's files: which one holds an entry, how the newest is appended to, and how fully purged ones (*spares*) are reused.
 //!
 //! Invariants
-//! - Segments have consecutive numbers. The entries in one are contiguous: after a truncation or a snapshot the next entry begins
-//!   a new one. So an entry is in the newest segment that begins at or before it, and nothing is ever overwritten.
+//! - Segments have consecutive numbers. The entries in one are contiguous: after a truncation or a snapshot the next entry begins a new one. So an entry is in the newest segment that begins at or before it, and no intact record of a segment in use is ever overwritten.
 //! - A segment's name is durable before anything is written to it: no other file holds a record with its number.
 //! - A segment becomes a spare only when the purge that frees it is durable.
 
@@ -32,7 +31,7 @@ use crate::{
     types::RaftEntry,
 };
 
-/// Size of a segment, unless a single record is longer. Start-up reads the newest one completely. Tests use small ones to get many segments.
+/// Size of a segment, unless a single record is longer. Start-up reads the newest one completely. Tests and the simulation use small ones to get many segments.
 pub(super) const SEGMENT_BYTES: u64 = if cfg!(test) || IS_SIMULATED {
     128 << 10
 } else {

@@ -9,7 +9,7 @@ use crate::types::ids::LogIndex;
 /// Bytes of log between two marks.
 const MARK_INTERVAL_BYTES: u64 = 1 << 20;
 
-/// The running total at one entry.
+/// A sample of the running total, at one entry.
 #[derive(Debug)]
 struct Mark {
     index: u64,

@@ -1,4 +1,4 @@
-//! A second, independent lower bound of what the log had made durable.
+//! The *witness*: a small file with a second, independent lower bound of what the log had made durable.
 //!
 //! In: the number of the last change, after every sync. Out: the same number at the next start, to compare with the recovered log: if that has fewer changes, acknowledged data is gone.
 //!

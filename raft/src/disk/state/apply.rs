@@ -5,8 +5,10 @@
 //! Invariants
 //! - Same state and same entry give the same changes and the same outcome on every node: no clock, no randomness.
 //! - Within one batch a command sees what the commands before it changed.
-//! - No request is applied twice. A duplicate request id changes nothing and gets the original outcome and response. If the record of an earlier copy may have expired, the command is refused. Both depend on log indexes alone, so one node can delete expired records (`idempotency.rs`) later than another without any difference.
-//! - A command that was built for data which a restore has since replaced changes nothing.
+//! - No request id is applied twice; the all-zero id opts out of this. A duplicate changes no data and gets the original outcome and response. If the record of an earlier copy may have expired, the command is refused. Both depend on log indexes alone, so one node can delete expired records (`idempotency.rs`) later than another without any difference.
+//! - A command that was built for data which a restore has since replaced changes no data.
+//!
+//! A *family* is one of the two RocksDB column families for data. One is live; a restore uploads (*stages*) its data to the other, and then swaps them.
 //!
 //! Source: Ongaro's dissertation §3.6.3 (state machine safety), §6.3 (linearizable semantics by request ids).
 
@@ -81,7 +83,7 @@ pub(crate) struct BatchChanges {
     pub(crate) applied: Option<LogId>,
     /// The last membership in the batch.
     pub(crate) membership: Option<StoredMembership>,
-    /// Puts in the batch, plus its stored responses, plus the `lost_puts` that its commands report.
+    /// What the batch adds to the [put count](crate::RaftState::put_count): its puts, its stored responses, and the [`Command::lost_puts`] of its commands.
     pub(crate) puts: u64,
     /// Lower bound of the put count after the batch, set by a restore.
     pub(crate) min_put_count: u64,
@@ -96,7 +98,7 @@ pub(crate) struct BatchChanges {
 /// The batch's changes to one family, which later commands in the batch must see.
 #[derive(Default)]
 struct FamilyOverlay {
-    /// The family was cleared, so rows from before the batch are ignored.
+    /// The family was cleared, so its content from before the batch is ignored.
     cleared: bool,
     /// `mod_index` of each changed key; `None`: deleted.
     keys: HashMap<Bytes, Option<u64>>,
@@ -133,7 +135,7 @@ impl BatchChanges {
             if let Some(original) = self.idempotency_record(view, index, &request_id)? {
                 return Ok(original);
             }
-            // All copies of the request follow `seen_at`. If that is outside the window, a copy may have been applied and its record expired.
+            // All copies of the request are logged after the index `seen_at`. If that is outside the window, a copy may have been applied and its record expired.
             if is_outside_idempotency_window(command.seen_at, index) {
                 return Ok(first_result(index, ApplyOutcome::Expired));
             }
@@ -170,6 +172,7 @@ impl BatchChanges {
         Ok(applied)
     }
 
+    /// Adds `count` to the put count, and to the lower bound if a restore in this batch has set one.
     fn count_puts(&mut self, count: u64) {
         self.puts = self.puts.saturating_add(count);
         if self.min_put_count > 0 {

@@ -1,6 +1,6 @@
 //! Background threads that close or compact databases.
 //!
-//! Invariant: closing or dropping a state joins these threads, and none starts afterwards. A process that exits normally while a thread is inside RocksDB dies with SIGABRT, because RocksDB's static objects are destroyed first.
+//! Invariant: closing or dropping a state joins these threads, for at most [`JOIN_TIMEOUT`], and none starts afterwards. A process that exits normally while a thread is inside RocksDB dies with SIGABRT, because RocksDB's static objects are destroyed first.
 
 use std::{
     io,

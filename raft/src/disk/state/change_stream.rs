@@ -1,11 +1,10 @@
-//! The change stream: the log's entries, without the commands that had no effect.
+//! The change stream: the puts and deletes of committed commands, read from the log without the commands that had no effect.
 //!
-//! The apply batch writes a row for each such command and for each restore, and [`META_TRACKED`]: the range of indexes for which these
-//! rows are complete.
+//! The log does not show a command's outcome. So each apply batch stores a *marker* in the state for each command without effect and for each restore, and [`META_TRACKED`]: the range of indexes for which the markers are complete.
 //!
 //! Invariants
 //! - The range is valid only if it ends at the applied index. Version 0.1.0 applies entries without extending it, so it restarts after that version has run, here or on the node that sent a snapshot.
-//! - Rows are removed in the batch that moves the range's start past them.
+//! - Markers are removed in the batch that moves the range's start past them.
 //! - Entries are used only from a log that holds the applied entry, so all of them are committed.
 
 use std::{collections::BTreeMap, fmt::Display, io, sync::Arc};
@@ -41,7 +40,7 @@ use crate::{
 /// Bytes charged for each entry in addition to its command.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
 
-/// Adds the stream's tracking rows to `batch`, which moves the state from `old` to `new`. `purged` is the log's last purged index.
+/// Adds the markers and their range to `batch`, which moves the state from `old` to `new`. `purged` is the log's last purged index.
 pub(super) fn write_tracking_rows(
     db: &DB,
     batch: &mut WriteBatch,
@@ -73,7 +72,7 @@ pub(super) fn write_tracking_rows(
     Ok(())
 }
 
-/// The tracking rows for the entries after an index, read from one RocksDB snapshot.
+/// The markers for the entries after an index, read from one RocksDB snapshot.
 struct ChangeTracking {
     /// Commands without effect in the requested range.
     no_effect_indexes: BTreeMap<u64, Vec<u8>>,
@@ -84,7 +83,7 @@ struct ChangeTracking {
     put_count: u64,
 }
 
-/// Reads the tracking rows for `(after, through]`. Returns `None` if they may be incomplete.
+/// Reads the markers for `(after, through]`. Returns `None` if they may be incomplete.
 fn read_tracking(db: &DB, after: u64, through: u64) -> io::Result<Option<ChangeTracking>> {
     let meta = cf(db, CF_META)?;
     let snapshot = db.snapshot();
@@ -113,7 +112,7 @@ fn read_tracking(db: &DB, after: u64, through: u64) -> io::Result<Option<ChangeT
         return Ok(None);
     }
 
-    // A restore's row holds the ID of the previous restore, which was current at `after`.
+    // A restore's marker holds the ID of the previous restore, which was current at `after`.
     let next_restore = rows(keys::restore_key, applied)?.pop_first();
     let restore = match &next_restore {
         Some((_, previous)) => <[u8; 16]>::try_from(previous.as_slice())

@@ -36,7 +36,7 @@ pub struct Checkpoint {
     _dir: CheckpointDir,
     position: StatePosition,
     cluster_id: [u8; 16],
-    /// The health of the generation whose files it shares.
+    /// The damage record of the live database whose files it shares.
     health: Arc<GenerationHealth>,
 }
 
@@ -85,10 +85,10 @@ impl Checkpoint {
         )
     }
 
-    /// Every live key, in byte order.
+    /// Every key-value pair ("row") of the replicated data, in byte order of the keys.
     ///
     /// # Errors
-    /// When the data cannot be read. A damaged row is reported as an error item.
+    /// When the data cannot be read. A damaged pair is reported as an error item.
     pub fn rows(&self) -> io::Result<impl Iterator<Item = io::Result<CheckpointRow>> + '_> {
         let db = &self.db;
         let family = cf(db, live_family(db)?)?;

@@ -1,6 +1,6 @@
 //! The database side of an apply batch: the view that it reads, and the write of its changes.
 //!
-//! Invariant: one write batch holds all changes of an apply batch, and the position after it.
+//! Invariant: one RocksDB write batch holds all changes of an apply batch, and the [`StatePosition`] after it.
 
 use std::{
     io,
@@ -54,7 +54,7 @@ impl RaftState {
         let staging_family = keys::staging_family_after(old.last_restore.0);
         let is_staged = |change: &StateChange| matches!(change, StateChange::Put { family, .. } if *family == staging_family);
         let has_staged_rows = changes.list.iter().any(is_staged);
-        // Clearing the leftovers is safe for readers: one that still took that family for the live one retries. It is skipped if this batch stages rows there, because their files could be deleted with the others.
+        // The family that is not live may hold data that a restore has replaced or abandoned. Clearing it is safe for readers: one that still took that family for the live one retries. It is skipped if this batch stages a restore's data there, because its files could be deleted with the others.
         let clears_leftovers = old.staging.is_none()
             && !has_staged_rows
             && !changes.has_restore()
@@ -82,7 +82,7 @@ impl RaftState {
             .row_cache
             .begin_write(&changes.list, live, restored);
         self.readable_index.fetch_max(after, Ordering::SeqCst);
-        // After a failure nothing more is written. The rows in the batch, and uncached rows in the same shards, continue to be read from the database.
+        // After a failure nothing more is written. The keys in the batch, and uncached keys in the same cache shards, continue to be read from the database.
         db.write_opt(batch, &without_wal()).map_err(|error| {
             let advice = crate::types::error::disk_full_advice(&error);
             io::Error::other(format!("writing the state failed: {error}{advice}"))
@@ -116,7 +116,7 @@ impl RaftState {
 pub(super) struct DbView(pub(super) Arc<StateGeneration>);
 
 impl ApplyView for DbView {
-    /// Nothing is written between this call and the commit, so a cached row matches the database.
+    /// Nothing is written between this call and the commit, so a cached value matches the database.
     fn mod_index(&self, family: &'static str, key: &[u8]) -> io::Result<Option<u64>> {
         if family == keys::live_family_after(self.restore_count()) {
             self.0.mod_index(family, key)
@@ -227,7 +227,7 @@ fn build_write_batch(
     Ok(batch)
 }
 
-/// Empties `family`, including the rows that `earlier_changes` in the same batch have put there.
+/// Empties `family`, including the keys that `earlier_changes` in the same batch have put there.
 fn clear_family(
     db: &DB,
     batch: &mut WriteBatch,
@@ -288,7 +288,7 @@ fn compact_family(db: &DB, family: &'static str) {
     let Ok(family) = cf(db, family) else { return };
     let mut options = CompactOptions::default();
     options.set_exclusive_manual_compaction(false);
-    // Otherwise files are only moved to the last level, next to the tombstones that delete their rows.
+    // Otherwise files are only moved to the last level, next to the tombstones that delete their keys.
     options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
     db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &options);
 }

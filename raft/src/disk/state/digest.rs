@@ -1,10 +1,10 @@
 //! A digest of the state at one log index, which is the same on every node whose copy is intact.
 //!
-//! In: the request id of a command that is yet to be proposed. Out: SHA-256 of the live rows directly after that command.
+//! In: the request id of a command that is yet to be proposed. Out: SHA-256 of the live key-value pairs directly after that command.
 //!
 //! Invariants
-//! - Apply waits only until another thread has taken a RocksDB snapshot; that thread reads the rows.
-//! - Only the live rows and the restore count are hashed. Idempotency records are grouped and removed differently on each node, and each node empties the other column family at its own time.
+//! - Apply waits only until another thread has taken a RocksDB snapshot, and at most [`SNAPSHOT_TIMEOUT`]; that thread reads the data.
+//! - Only the live column family and the restore count are hashed. Idempotency records are grouped and removed differently on each node, and each node empties the other column family at its own time.
 
 use std::{
     io,
@@ -59,12 +59,12 @@ pub(crate) struct DigestPoint {
     resume: oneshot::Sender<()>,
 }
 
-/// The SHA-256 of the live rows at one log index.
+/// The SHA-256 of the live key-value pairs at one log index.
 #[derive(Clone, Debug)]
 pub(crate) struct StateDigest {
     pub(crate) index: u64,
     pub(crate) sha256: [u8; 32],
-    /// The health of the generation that was read, which may have been replaced since.
+    /// The damage record of the generation (database) that was read, which may have been replaced since.
     pub(crate) condition: Arc<GenerationHealth>,
 }
 

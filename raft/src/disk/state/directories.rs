@@ -1,4 +1,4 @@
-//! The directories of the state's generations.
+//! The directories of the state's generations. A *generation* is one RocksDB database with the whole state; installing a snapshot creates the next.
 //!
 //! Invariant: `CURRENT` names the live generation, and is replaced atomically. Any other generation found at start-up is a leftover, and is removed.
 

@@ -25,13 +25,13 @@ use crate::{
     types::command::Applied,
 };
 
-/// One database directory; a snapshot replaces it as a whole.
+/// One database directory; installing a snapshot replaces it as a whole.
 pub(super) struct StateGeneration {
     pub(super) number: u64,
     pub(super) db: Arc<DB>,
     /// The restore count of [`StatePosition::last_restore`], as an atomic for readers.
     pub(super) restores: AtomicU64,
-    /// The family that is not live holds leftovers of a restore, or the data that one has replaced.
+    /// The column family that is not live holds data that a restore has replaced or abandoned, and that is yet to be deleted.
     pub(super) has_leftovers: AtomicBool,
     idempotency_index: Mutex<IdempotencyIndex>,
     pub(super) row_cache: RowCache,
@@ -57,7 +57,7 @@ impl StateGeneration {
         })
     }
 
-    /// Runs `read` unless the generation is withheld, and records any damage that it encounters.
+    /// Runs `read` unless the generation is withheld from readers because its data may be wrong, and records any damage that it encounters.
     pub(super) fn guarded_read<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         self.health.check_readable()?;
         read().inspect_err(|error| {
@@ -80,7 +80,7 @@ impl StateGeneration {
         idempotency::read_record(&self.db, request_id, &candidates)
     }
 
-    /// Reads the row under `key`. `family` must be the live one.
+    /// Reads the `mod_index` and value of `key`. `family` must be the live one.
     pub(super) fn get(&self, family: &'static str, key: &[u8]) -> io::Result<VersionedRow> {
         match self.row_cache.get(key) {
             RowCacheLookup::Hit(row) => Ok(row),
@@ -100,7 +100,7 @@ impl StateGeneration {
         }
     }
 
-    /// Reads a row from the database, and caches it if `ticket` allows. No lock is held during the read, because the disk may hang.
+    /// Reads a value from the database, and caches it if `ticket` allows. No lock is held during the read, because the disk may hang.
     fn read_through<T>(
         &self,
         family: &'static str,

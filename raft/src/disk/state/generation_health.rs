@@ -1,10 +1,9 @@
-//! Tracks the known damage of one generation of the state.
+//! Tracks the known damage of one generation (one RocksDB database) of the state.
 //!
 //! Invariants
-//! - Damage belongs to a generation: it is cleared when the generation is replaced, or has passed a complete scrub.
+//! - Damage belongs to a generation: it ends when the generation is replaced. A read error is also cleared if the generation later passes a *scrub*, a verification of all its checksums.
 //! - It is recorded in the generation's own directory, so the record and the data are replaced in one step.
-//! - A state that may hold wrong rows is *withheld*: it is neither read nor written. A failed checksum cannot yield a wrong row, so such
-//!   a state serves what it can read.
+//! - A state that may hold wrong data, because it did not open or has *diverged* from the majority's, is *withheld*: it is neither read nor written. A failed checksum cannot yield a wrong value, so such a state serves what it can read.
 
 use std::{
     fs, io,
@@ -101,7 +100,7 @@ impl GenerationHealth {
 /// What the node must do after [`RaftState::clear_damage`].
 pub(crate) enum AfterClear {
     Continue,
-    /// The state has halted in the middle of a batch.
+    /// Applying has halted in the middle of a batch, and resumes only after a restart.
     Restart,
 }
 
@@ -124,7 +123,7 @@ impl RaftState {
         self.with_health(|health| health.halted.load(Ordering::SeqCst)) == Some(true)
     }
 
-    /// Whether a new snapshot may replace the local one. An intact snapshot and the log after it are a second copy of a damaged state.
+    /// Whether a new snapshot may replace the local one. For a damaged state only if the snapshot is damaged too: an intact snapshot and the log after it are a second copy of the state.
     pub(crate) fn may_snapshot(&self) -> bool {
         let is_intact = self
             .with_health(GenerationHealth::damage)

@@ -1,11 +1,11 @@
-//! Idempotency records: the outcomes and responses of recent commands by request id, as rows on disk with an index in memory.
+//! Idempotency records: the outcomes and responses of recent commands by request id, on disk with an index in memory.
 //!
-//! Commands that are applied together, with consecutive log indexes, form a *run*. On disk there is one row per run, under its last index: rows are written in ascending order and deleted in ranges, which is cheapest for the database. Every command is looked up by its id before it is applied, so an in-memory index gives the candidate positions (`idempotency/request_index.rs`); only a duplicate or a false positive costs a read. The responses of a run have their own row, so that start-up, which reads all the other rows, does not read responses.
+//! Commands that are applied together, with consecutive log indexes, form a *run*. On disk there is one key per run, made from its last index: keys are written in ascending order and deleted in ranges, which is cheapest for the database. Every command is looked up by its id before it is applied, so an in-memory index gives the candidate positions (`idempotency/request_index.rs`); only a duplicate or a false positive costs a read. The responses of a run have their own key, so that start-up, which reads all runs, does not read responses.
 //!
 //! Invariants
 //! - The caller decides whether a record is still valid (`apply.rs`): expired records may still be stored.
 //! - Runs differ between nodes; the record found for a request does not.
-//! - Only rows that have expired for all later entries are removed, in the batch that moves the state past them.
+//! - Only runs that have expired for all later entries are removed, in a batch that leaves the state past them.
 //! - Opening a state does not wait for the index to load; the first command does. If loading fails, so does every lookup: continuing without the index would apply a request twice.
 
 mod request_index;
@@ -22,10 +22,10 @@ use crate::{
     types::command::{Applied, ApplyOutcome},
 };
 
-/// Expired rows are removed whenever this many entries have been applied.
+/// Expired runs are removed whenever this many entries have been applied.
 const SWEEP_INTERVAL_ENTRIES: u64 = 1 << 14;
 const REQUEST_ID_BYTES: usize = 16;
-/// Bytes of a command in its run's row; see [`encode_record`].
+/// Bytes of one command's record in a stored run; see [`encode_record`].
 const RECORD_BYTES: usize = REQUEST_ID_BYTES + 5;
 /// Maximum commands in a run. It is limited because a duplicate reads the responses of the whole run.
 const MAX_RUN_COMMANDS: usize = 64;
@@ -34,13 +34,13 @@ const _: () = assert!(IDEMPOTENCY_WINDOW_ENTRIES <= MAX_WINDOW);
 
 /// The in-memory index from request ids to the log indexes of their records, loaded in the background.
 pub(crate) struct IdempotencyIndex {
-    /// Reads the rows that were there when the state was opened.
+    /// Reads the runs that were stored when the state was opened.
     loader: Option<JoinHandle<io::Result<RequestIndex>>>,
     /// The loader's result, once it has been joined.
     index: io::Result<RequestIndex>,
 }
 
-/// The first index whose record is still valid for an entry after `applied`.
+/// The records below the returned index have expired for every entry after `applied`.
 fn window_start(applied: u64) -> u64 {
     (applied + 1).saturating_sub(IDEMPOTENCY_WINDOW_ENTRIES)
 }
@@ -99,7 +99,7 @@ impl IdempotencyIndex {
     }
 }
 
-/// Adds the deletion of expired rows to `batch`, once every [`SWEEP_INTERVAL_ENTRIES`] entries. The batch moves the state from entry `before` to entry `after`.
+/// Adds the deletion of expired runs to `batch`, once every [`SWEEP_INTERVAL_ENTRIES`] entries. The batch moves the state from entry `before` to entry `after`.
 pub(super) fn delete_expired(
     db: &DB,
     batch: &mut WriteBatch,
@@ -283,7 +283,7 @@ fn load_index(db: &DB, from: u64, applied: u64) -> io::Result<RequestIndex> {
     Ok(request_index)
 }
 
-/// Iterates over the rows of runs, starting with the first that ends at `index` or later.
+/// Iterates over the stored runs, starting with the first that ends at `index` or later.
 fn iterate_runs_from(
     db: &DB,
     index: u64,
@@ -317,7 +317,7 @@ fn loader_panicked_error() -> io::Error {
     io::Error::other("reading the stored request IDs panicked")
 }
 
-/// Adds the record of a command to `row`: `request id 16 | outcome u8 | op u32 BE`.
+/// Appends the record of a command to its run's value, `row`: `request id 16 | outcome u8 | op u32 BE`, where `op` is the position of the failed check.
 fn encode_record(request_id: &[u8; REQUEST_ID_BYTES], outcome: ApplyOutcome, row: &mut Vec<u8>) {
     let (kind, op) = match outcome {
         ApplyOutcome::Applied => (0u8, 0),

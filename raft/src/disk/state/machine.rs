@@ -2,9 +2,9 @@
 //!
 //! Invariants
 //! - An entry is applied only once it is durable in the local log, although openraft may learn earlier that other nodes have committed it. Otherwise a flushed state could be ahead of the log after a crash, and the node would have to be refused or, worse, would serve older data than it had served before.
-//! - A reply is sent after the batch is visible.
-//! - Nothing follows a restore's commit in its batch: the next entries may empty the family that was live, and readers learn of the restore only after the batch is written.
-//! - A state that waits for a repair is detached (`replace.rs`): its entries stay in the log, and their proposers get no outcome.
+//! - A command's outcome is sent only after its batch is visible to readers.
+//! - Nothing follows a restore's commit in its batch: the next entries may empty the column family that was live, and readers learn of the restore only after the batch is written.
+//! - A state that waits for a repair is *detached* (`replace.rs`): entries are reported to openraft as applied but stay in the log, and their proposers get no outcome.
 
 use std::{
     io,
@@ -42,7 +42,7 @@ use crate::{
     },
 };
 
-/// Maximum entries and bytes applied in one batch; bounds how long the first reply waits.
+/// Maximum entries and bytes applied in one batch; bounds how long the first proposer waits for its outcome.
 const MAX_BATCH_ENTRIES: usize = 512;
 const MAX_BATCH_BYTES: usize = 2 << 20;
 
@@ -56,11 +56,11 @@ enum BatchProgress {
     Halted,
 }
 
-/// The only writer of the state, owned by openraft.
+/// The only code that applies log entries to the state. openraft owns one; a repair uses another for [`StateMachine::catch_up`].
 pub(crate) struct StateMachine {
     state: Arc<RaftState>,
     log: LogStore,
-    /// Damage halts the state instead of failing the call, which would stop the node.
+    /// Damage halts applying until a repair, instead of failing the call, which would stop the node.
     tolerates_damage: bool,
     /// Dropping it signals that openraft no longer uses the stores.
     _in_use: Option<TaskTrackerToken>,
@@ -196,7 +196,7 @@ impl StateMachine {
         self.state.digest_requests.remove(&request_id)
     }
 
-    /// Applies `entries` atomically, up to a restore's commit or an entry at which a digest is requested. Returns that digest request.
+    /// Applies `entries` atomically, up to a restore's commit or an entry after which a hash of the state (`digest.rs`) is requested. Returns that request.
     fn apply_until_boundary(
         &self,
         entries: &mut impl ExactSizeIterator<Item = EntryResponder<TypeConfig>>,
@@ -296,7 +296,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .unwrap_or_else(|_panic| Err(io::Error::other("applying log entries panicked")))
     }
 
-    /// openraft sets `force` when it starts without a snapshot. Otherwise the snapshot was built before openraft was triggered, and is only handed over here: a failure while building (a full disk) must not reach openraft, which would stop the node.
+    /// openraft sets `force` when it starts without a snapshot. Otherwise the snapshot was built before openraft was triggered, and is only returned here: a failure while building (a full disk) must not reach openraft, which would stop the node.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<StateSnapshotBuilder> {
         if force {
             return Some(self.get_snapshot_builder().await);

@@ -5,8 +5,8 @@
 //! Invariants
 //! - One write batch holds an apply batch's changes, its last log id, membership and counters: a crash keeps all of it
 //!   or nothing. The WAL is off; what was not flushed is replayed from the log.
-//! - Every visible change was durable in the local log first.
-//! - A restore replaces the whole key space at once: there are two column families, and the restore count determines which one is live. A read that overlaps a restore is retried, so that it sees the old data or the new, never a mix.
+//! - Every visible change was first durable in the local log, or in an installed snapshot.
+//! - A restore replaces the whole key space at once: there are two column families, and the restore count determines which one is live. A read that overlaps a restore is retried or fails as `Superseded`, so that it sees the old data or the new, never a mix.
 
 pub(super) mod apply;
 mod background_threads;
@@ -85,7 +85,7 @@ pub struct RaftState {
     /// Holds `CURRENT` and the generations.
     dir: PathBuf,
     identity: RaftIdentity,
-    /// `None` after close.
+    /// The database in use, with its caches; installing a snapshot replaces it. `None` after close.
     live: ArcSwapOption<StateGeneration>,
     position: watch::Sender<StatePosition>,
     /// See [`RaftState::readable_index`].
@@ -105,7 +105,7 @@ impl std::fmt::Debug for RaftState {
     }
 }
 
-/// The result of a read that uses only the row cache.
+/// The result of a read that uses only the value cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CachedRead<T> {
     Hit(T),
@@ -202,7 +202,7 @@ impl RaftState {
         self.read_live_family(Some(restores), |live, family| live.get(family, key))
     }
 
-    /// Like [`RaftState::get_at`], using only the row cache.
+    /// Like [`RaftState::get_at`], using only the value cache.
     pub(crate) fn get_cached(
         &self,
         restores: u64,
@@ -211,7 +211,7 @@ impl RaftState {
         self.read_live_family(Some(restores), |live, _| Ok(live.row_cache.get(key).into()))
     }
 
-    /// Like [`RaftState::mod_index`], using only the row cache.
+    /// Like [`RaftState::mod_index`], using only the value cache.
     pub(crate) fn mod_index_cached(
         &self,
         key: &[u8],
@@ -219,7 +219,7 @@ impl RaftState {
         self.read_live_family(None, |live, _| Ok(live.row_cache.mod_index(key).into()))
     }
 
-    /// Evicts the value under `key` because the caller caches it itself. Until it is read or written again, only its index is cached.
+    /// Evicts the value under `key` from the cache, because the caller caches it itself. Until it is read or written again, only its `mod_index` is cached.
     pub fn release(&self, key: &[u8]) {
         if let Some(generation) = self.live.load().as_ref() {
             generation.row_cache.release(key);
@@ -412,12 +412,12 @@ impl RaftState {
         applied.map_or(0, |id| id.leader_id.term)
     }
 
-    /// Highest log index whose changes readers may see. It is ahead of [`RaftState::applied`] while a batch is written.
+    /// Log index up to which applied batches may be visible to readers. It is ahead of [`RaftState::applied`] while a batch is written, and behind it from the installation of a leader's snapshot until the next batch.
     pub(crate) fn readable_index(&self) -> u64 {
         self.readable_index.load(Ordering::SeqCst)
     }
 
-    /// Number of `Put` operations ever applied, plus the stored [responses](crate::Command::answer) and the reported [`lost_puts`](crate::Command::lost_puts). It is the same on every node at the same index.
+    /// Number of `Put` operations ever applied, plus the stored [responses](crate::Command::answer) and the reported [`lost_puts`](crate::Command::lost_puts); a restore raises it to at least its snapshot's. The caller uses it to count encryptions under its key. It is the same on every node at the same index.
     #[must_use]
     pub fn put_count(&self) -> u64 {
         self.position.borrow().put_count
@@ -524,9 +524,9 @@ impl Drop for RaftState {
     }
 }
 
-/// Advances `rows` to the first row after `past`.
+/// Advances the iterator to the first key after `past`.
 fn seek_past(rows: &mut DBRawIterator<'_>, past: &[u8]) {
-    // Stepping over a few rows is cheaper than a seek.
+    // Stepping over a few keys is cheaper than a seek.
     for _ in 0..16 {
         rows.next();
         if rows.key().is_none_or(|key| key > past) {

@@ -5,7 +5,7 @@
 //! Invariants
 //! - The log is purged only up to a snapshot of the state, so it holds every entry that a detached state lacks.
 //! - While Raft runs, the replacement is neither behind what readers have seen nor ahead of what is committed and durable here.
-//! - The damaged generation is removed only after a verified one is live.
+//! - The damaged database (*generation*) is removed only after its replacement is live: a verified snapshot, or an empty state if the log was never purged.
 
 use std::{
     io,
@@ -111,7 +111,7 @@ impl RaftState {
         .await
     }
 
-    /// Opens a withheld, empty state in place of one that did not open, whose files are left unchanged. It reports the position of the local snapshot, after which the log is complete.
+    /// Opens an empty state that refuses all reads, in place of one that did not open, whose files are left unchanged. It reports the position of the local snapshot, after which the log is complete.
     pub(crate) fn open_placeholder(
         data_dir: &Path,
         identity: &RaftIdentity,

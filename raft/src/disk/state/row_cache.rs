@@ -1,11 +1,11 @@
-//! A cache of recently read rows of the live family, so that most reads need neither the disk nor another thread.
+//! A cache of recently read values of the live column family, so that most reads need neither the disk nor another thread.
 //!
-//! It caches rows, not RocksDB's file blocks: stored names are encrypted, so frequently read rows are scattered among rows that are never read.
+//! It caches single values, not RocksDB's file blocks: stored names are encrypted, so frequently read keys are scattered among keys that are never read.
 //!
 //! Invariants
-//! - The cache is never behind or ahead of the database: while a batch is written, its rows are read from the database. Otherwise a value cached under its log index could be taken for the newest when a newer one is already readable, and a result assembled from several rows under one such index could be inconsistent.
-//! - A row read from the database is cached only if no batch that touches its shard began or ended since the cache miss. Otherwise it could be stale.
-//! - After a failed write, the shards of its rows accept no new rows, because the content of the database is unknown.
+//! - The cache is never behind or ahead of the database: while a batch is written, its keys are read from the database. Otherwise a value cached under its log index could be taken for the newest when a newer one is already readable, and a result assembled from several keys under one such index could be inconsistent.
+//! - A value read from the database is cached only if no batch that touches its shard began or ended since the cache miss. Otherwise it could be stale.
+//! - After a failed write, the shards of its keys accept no new values, because the content of the database is unknown.
 //! - The estimated size is at most the limit from [`set_cache_size`].
 
 use std::{
@@ -25,13 +25,13 @@ use super::apply::StateChange;
 /// A key's `mod_index` and value; `None`: the key does not exist.
 pub(super) type VersionedRow = Option<(u64, Bytes)>;
 
-/// Enough for 130,000 values of 256 bytes. If many small rows are followed by large ones, usage can be 50 % higher, because the hash tables do not shrink.
+/// Enough for 130,000 values of 256 bytes. If many small values are followed by large ones, usage can be 50 % higher, because the hash tables do not shrink.
 const DEFAULT_CAPACITY_BYTES: u64 = 64 << 20;
-/// For a larger value only its `mod_index` is cached: it would displace hundreds of rows, and the switch to a blocking thread is the smallest part of the cost of reading it.
+/// For a larger value only its `mod_index` is cached: it would displace hundreds of others, and the switch to a blocking thread is the smallest part of the cost of reading it.
 const MAX_CACHED_VALUE_BYTES: usize = 64 << 10;
 /// A larger value is cached only when it is read, not when it is written or its `mod_index` is queried. Copies made during a burst of writes are scattered among the request buffers, whose memory the allocator then cannot release.
 const MAX_UNREAD_VALUE_BYTES: usize = 4 << 10;
-/// Approximate memory of a cached row in addition to key and value.
+/// Approximate memory of a cache entry in addition to key and value.
 const ROW_OVERHEAD_BYTES: usize = 192;
 /// A writer blocks the readers of only one shard. Each shard has one bit in [`InFlightBatch`].
 const SHARD_COUNT: usize = 64;
@@ -39,12 +39,12 @@ const _: () = assert!(SHARD_COUNT <= u64::BITS as usize);
 
 static CAPACITY_BYTES: AtomicU64 = AtomicU64::new(DEFAULT_CAPACITY_BYTES);
 
-/// Sets the row cache's capacity in bytes for each state that this process opens from now on.
+/// Sets the value cache's capacity in bytes for each state that this process opens from now on.
 pub fn set_cache_size(bytes: u64) {
     CAPACITY_BYTES.store(bytes, Ordering::Relaxed);
 }
 
-/// A sharded cache of the live family's rows.
+/// A sharded cache of the live column family's values.
 pub(super) struct RowCache {
     shards: [RwLock<RowCacheShard>; SHARD_COUNT],
     hasher: DefaultHashBuilder,
@@ -60,7 +60,7 @@ struct RowCacheShard {
 enum CachedRow {
     /// Absent keys are cached too, because clients poll for keys that do not exist yet.
     Value(VersionedRow),
-    /// Only the `mod_index` of a value that is large or was released.
+    /// Only the `mod_index` of a value that is large, or that the reader caches itself.
     IndexOnly(u64),
     /// In the batch that is being written.
     BeingWritten,
@@ -98,10 +98,10 @@ pub(super) enum RowCacheLookup<T> {
     Miss(CacheFillTicket),
 }
 
-/// The conditions under which a row read after a cache miss may be cached.
+/// The conditions under which a value read after a cache miss may be cached.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct CacheFillTicket {
-    /// [`RowCacheShard::write_sequence`] at the time of the miss; `None`: the row must not be cached.
+    /// [`RowCacheShard::write_sequence`] at the time of the miss; `None`: the value must not be cached.
     write_sequence: Option<u64>,
     /// For a larger value only the `mod_index` is cached.
     max_value_bytes: usize,
@@ -112,7 +112,7 @@ pub(super) struct CacheFillTicket {
 pub(super) struct InFlightBatch {
     /// Bit mask of the shards that it touches.
     touched_shards: u64,
-    /// Positions of its changes that affect cached rows.
+    /// Positions of its changes that affect cached keys.
     cached_changes: Vec<usize>,
 }
 
@@ -148,7 +148,7 @@ impl RowCache {
         (shard_index, &self.shards[shard_index])
     }
 
-    /// Looks up `key`. `extract` returns `None` if the cached row lacks what the caller needs. For `max_value_bytes` see [`CacheFillTicket`].
+    /// Looks up `key`. `extract` returns `None` if the cache entry lacks what the caller needs. For `max_value_bytes` see [`CacheFillTicket`].
     fn lookup<T>(
         &self,
         key: &[u8],
@@ -173,7 +173,7 @@ impl RowCache {
         )
     }
 
-    /// The row under `key`.
+    /// The `mod_index` and value of `key`.
     pub(super) fn get(&self, key: &[u8]) -> RowCacheLookup<VersionedRow> {
         self.lookup(key, MAX_CACHED_VALUE_BYTES, |cached| match cached {
             CachedRow::Value(row) => Some(row.clone()),
@@ -190,7 +190,7 @@ impl RowCache {
         })
     }
 
-    /// Caches a row that was read from the database, if `ticket` is still valid. `is_live` reports whether the family that was read is still the live one; it is called under the shard's lock, when no batch can begin or end.
+    /// Caches a value that was read from the database, if `ticket` is still valid. `is_live` reports whether the family that was read is still the live one; it is called under the shard's lock, when no batch can begin or end.
     pub(super) fn fill(
         &self,
         key: &[u8],
@@ -209,7 +209,7 @@ impl RowCache {
         }
     }
 
-    /// Keeps only the index of the row under `key`, until it is written or its value is read again.
+    /// Keeps only the `mod_index` of `key`, until it is written or its value is read again.
     pub(super) fn release(&self, key: &[u8]) {
         let (_, shard) = self.shard(key);
         if let Some(mut cached) = lock_for_write(shard).rows.peek_mut(key)
@@ -274,7 +274,7 @@ impl RowCache {
             let (_, shard) = self.shard(key);
             let mut shard = lock_for_write(shard);
             if shard.rows.peek(&key[..]) == Some(&CachedRow::BeingWritten) {
-                // Unlike `peek_mut`, `replace` evicts other rows if this one has grown, possibly rows of this batch. A write does not count as a use. A row that is too heavy, including its key, is dropped.
+                // Unlike `peek_mut`, `replace` evicts other entries if this one has grown, possibly entries of this batch. A write does not count as a use. An entry that is too large, including its key, is dropped.
                 drop(shard.rows.replace(key[..].into(), cached, true));
             }
         }
@@ -291,7 +291,7 @@ fn lock_for_write(shard: &RwLock<RowCacheShard>) -> RwLockWriteGuard<'_, RowCach
     shard.write().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The key that `change` writes in family `live`, and its row afterwards.
+/// The key that `change` writes in family `live`, and its `mod_index` and value afterwards.
 fn row_after_change<'a>(
     change: &'a StateChange,
     live: &str,

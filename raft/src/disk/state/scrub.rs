@@ -1,6 +1,6 @@
-//! Verifies every block checksum of the state or a snapshot, reading from the disk and not from a cache.
+//! The state's *scrub*: verifies every block checksum of the state or a snapshot, reading from the disk and not from a cache.
 //!
-//! In: a database directory that is not being written. Out: its position, or the error of the first bad block.
+//! In: a database directory that is not being written. Out: its last applied entry and bookkeeping, or the error of the first bad block.
 
 use std::{io, path::Path};
 

@@ -1,4 +1,4 @@
-//! Reads rows and bookkeeping from a state's database. Also claims and flushes the database.
+//! Reads values and bookkeeping from a state's database. Also writes the node's identity into the database, and flushes it.
 //!
 //! Invariant: bytes that do not parse are an error that names them, never a default.
 
@@ -34,7 +34,7 @@ pub(crate) struct StatePosition {
     pub(crate) last_restore: (u64, [u8; 16]),
     /// Id of the restore in progress.
     pub(crate) staging: Option<[u8; 16]>,
-    /// The change stream's rows are complete after this index; `None`: the last entry was applied without them.
+    /// The change stream's markers (`change_stream.rs`) are complete after this index; `None`: the last entry was applied without them.
     pub(crate) tracked_since: Option<u64>,
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn applied_index(position: &StatePosition) -> u64 {
     position.applied.map_or(0, |id| id.index)
 }
 
-/// Reads the stored bytes under `key` in `family`, bypassing the row cache.
+/// Reads the stored bytes under `key` in `family`, bypassing the value cache.
 pub(crate) fn read_raw<'db>(
     db: &'db DB,
     family: &'static str,

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A batch is recorded after it is written and before its index is published as applied. So a reader that starts a watch and then walks the keys misses nothing, and one that has waited for an index gets all changes up to it.
-//! - A watch is complete or lost. It is lost when too many changes are pending in it, and when its generation is replaced.
+//! - A watch is complete or *lost*, in which case the reader must walk the keys again. It is lost when too many changes are pending in it, and when a snapshot replaces the state's database (its *generation*).
 //! - Without a watch, a batch costs one uncontended lock.
 
 use std::{

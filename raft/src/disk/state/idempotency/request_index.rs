@@ -1,9 +1,9 @@
-//! Maps request ids to candidate log indexes for the most recent entries, in five bytes per entry.
+//! Maps request ids to candidate log indexes for the most recent entries (the *window*), in six bytes per entry.
 //!
 //! It uses hash chains, as zlib does over its window: a bucket points to its newest command, and every command stores the distance to the previous one. An entry's slot in the ring follows from its log index, so nothing is ever removed, moved or reallocated.
 //!
 //! Invariants
-//! - Every command within the window that has the id is among the candidates. False positives occur for three in a million ids, so the caller compares complete ids.
+//! - Every command within the window that has the id is among the candidates. False positives occur for three to four in a million ids, so the caller compares complete ids.
 //! - The hash has a random key: no client can choose ids that fill one bucket.
 
 use std::{

@@ -28,7 +28,7 @@ use crate::{
 /// Snapshots retained in addition to those in use. Each may pin a whole state's worth of files that the live state has replaced.
 const RETAINED_SNAPSHOTS: usize = 1;
 
-/// One finished snapshot. Its directory exists as long as this value does.
+/// One finished snapshot. Its directory exists as long as this value does, except after [`LocalSnapshots::clear`].
 #[derive(Debug)]
 pub(crate) struct LocalSnapshot {
     pub(crate) meta: RaftSnapshotMeta,
@@ -102,7 +102,7 @@ pub(crate) struct LocalSnapshots {
 }
 
 impl LocalSnapshots {
-    /// Finds the snapshots in `root`, and removes those that are unfinished, damaged or too old.
+    /// Finds the snapshots in `root`, and removes those that are unfinished, have unreadable metadata or are outdated. Their data is not verified.
     pub(crate) fn open(root: PathBuf, identity: &RaftIdentity) -> io::Result<Self> {
         let snapshots = Self {
             root,
@@ -165,7 +165,7 @@ impl LocalSnapshots {
         Ok(path)
     }
 
-    /// Registers the finished directory `from`, whose content is synced, and renames it to its final name.
+    /// Registers the finished directory `from`, whose content is synced, and renames it to its final name. If a snapshot of the same entry exists, `from` is removed instead.
     pub(crate) fn adopt(
         &self,
         from: &Path,

@@ -1,13 +1,13 @@
-//! Snapshots: RocksDB checkpoints of the state (hard links), and the installation of one as a new generation.
+//! Snapshots: RocksDB checkpoints of the state (hard links), and the installation of one as a new *generation*, the database that holds the state.
 //!
 //! In: the live state, or a snapshot directory. Out: a snapshot directory, or a new generation of the state.
 //!
 //! Invariants
 //! - A snapshot's metadata is read from the checkpoint itself, never from live memory.
-//! - Building neither stops nor slows apply: it is a flush and hard links, on a separate thread. If it fails, nothing has changed and the node continues.
+//! - Building does not pause apply: it is a flush and hard links, on a separate thread. If it fails, nothing has changed and the node continues.
 //! - Installing commits by one atomic rename of `CURRENT`: a crash leaves the old generation or the new one. Before that, the snapshot becomes this node's newest, so that the next start can finish the installation, and the log syncs all its changes, so that no entry that contradicts the snapshot reappears.
-//! - The slow steps (linking, opening, claiming) happen before openraft is notified; apply waits only for a few syncs.
-//! - Files are linked, not copied. No snapshot becomes the state before all its block checksums are verified.
+//! - For a received snapshot, the slow steps (verifying, linking, opening, writing this node's identity into it) happen before openraft is notified; apply waits only for a few syncs.
+//! - Table files are linked, not copied. No snapshot becomes the state before all its block checksums are verified.
 
 mod counters;
 mod local;
@@ -106,7 +106,7 @@ impl Drop for ReceivedSnapshot {
     }
 }
 
-/// A generation created from a snapshot, opened and claimed for this node. Unless it becomes the live one, it is removed when this is dropped.
+/// A generation created from a snapshot, opened and marked with this node's identity. Unless it becomes the live one, it is removed when this is dropped.
 pub(crate) struct PreparedGeneration {
     path: PathBuf,
     position: StatePosition,
@@ -372,7 +372,7 @@ fn make_live(state: &RaftState, mut prepared: PreparedGeneration) -> io::Result<
             let damage = old.health.damage();
             drop(old);
             wait_and_close(db)?;
-            // Keep a diverged state: it is evidence of tampering, or else the majority was wrong.
+            // Keep a state that differed from the majority's: it is evidence of tampering, or else the majority was wrong.
             if damage.is_some_and(|damage| damage.kind == DamageKind::Diverged) {
                 let diverged_path = path.with_file_name("diverged");
                 remove_dir(&diverged_path)?;
@@ -403,7 +403,7 @@ fn wait_and_close(db: Arc<DB>) -> io::Result<()> {
     Err(io::Error::other("the replaced state is still being read"))
 }
 
-/// Claims another node's database of the same cluster for this node, and records `last` as the installed log id.
+/// Writes this node's identity into a database from any node of the same cluster, and records `last` as the installed log id.
 fn claim_received_database(db: &DB, state: &RaftState, last: Option<LogId>) -> io::Result<()> {
     let meta = cf(db, CF_META)?;
     let stored_format = db.get_cf(meta, META_FORMAT).map_err(io::Error::other)?;
