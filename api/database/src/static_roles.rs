@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use strongroom_kit::{
     Cx, Data, Failure, Feature, NamePath, PartialUpdate, Seconds, Secret, fields::StringMap,
+    time::rfc3339,
 };
 
 use crate::{
@@ -22,10 +23,9 @@ const MIN_PERIOD_SECONDS: u64 = 5;
 /// The shortest `rotation_window`, as in Vault.
 const MIN_WINDOW_SECONDS: u64 = 3600;
 
+/// A value too large for a signed time is shown as the Unix epoch.
 fn format_rfc3339(ms: u64) -> String {
-    let ms = i64::try_from(ms).unwrap_or_default();
-    jiff::Timestamp::from_millisecond(ms)
-        .map_or_else(|_| String::new(), |timestamp| timestamp.to_string())
+    rfc3339(if i64::try_from(ms).is_ok() { ms } else { 0 })
 }
 
 #[derive(Serialize, JsonSchema)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Cx, Data, Failure, Feature, NamePath, Response, Transaction, fields::StringMap,
+    Cx, Data, Failure, Feature, NamePath, Response, Transaction, fields::StringMap, time::rfc3339,
 };
 
 use super::{
@@ -18,7 +18,6 @@ use super::{
         AliasResponse, AliasSummary, IdentityListResponse, MAX_KEY_INFO_ENTRIES, non_empty,
     },
 };
-use crate::time::rfc3339;
 
 /// Selects an entity, group or alias by ID.
 #[derive(Deserialize, JsonSchema)]

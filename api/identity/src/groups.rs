@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure, NamePath, Transaction, fields::StringMap};
+use strongroom_kit::{Cx, Data, Failure, NamePath, Transaction, fields::StringMap, time::rfc3339};
 
 use super::{
     check,
@@ -16,7 +16,6 @@ use super::{
     },
     subgroups,
 };
-use crate::time::rfc3339;
 
 /// Settings of a group. Omitted fields keep their values.
 #[derive(Clone, Default, Deserialize, JsonSchema)]

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use strongroom_kit::{Cx, Failure, fields::StringMap};
+use strongroom_kit::{Cx, Failure, fields::StringMap, time::rfc3339};
 
 use super::records::AliasRecord;
-use crate::time::rfc3339;
 
 /// Longer lists omit `key_info`, because each of its entries takes a read.
 pub(crate) const MAX_KEY_INFO_ENTRIES: usize = 10_000;

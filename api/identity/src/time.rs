@@ -1,13 +1,3 @@
-//! Formats the times in responses.
+//! The earlier path of [`rfc3339`].
 
-use jiff::Timestamp;
-
-/// Formats milliseconds since the Unix epoch as RFC 3339. Returns an empty string for a time after the year 9999.
-#[must_use]
-pub fn rfc3339(ms: u64) -> String {
-    let time = i64::try_from(ms).map(Timestamp::from_millisecond);
-    let Ok(Ok(time)) = time else {
-        return String::new();
-    };
-    time.to_string()
-}
+pub use strongroom_kit::time::rfc3339;

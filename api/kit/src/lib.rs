@@ -54,6 +54,7 @@ pub mod store;
 pub mod table;
 pub mod template;
 pub mod testing;
+pub mod time;
 pub mod tls;
 pub mod tools;
 pub mod unsupported;

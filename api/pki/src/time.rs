@@ -1,7 +1,7 @@
 //! Conversions between Unix times and the time formats of the API.
 
 use jiff::{Timestamp, fmt::rfc2822::DateTimePrinter};
-use strongroom_kit::Failure;
+use strongroom_kit::{Failure, time};
 
 /// The `notAfter` of a certificate that never expires (RFC 5280 §4.1.2.5). It is later than the last time that `jiff` supports.
 const NO_EXPIRY_RFC3339: &str = "9999-12-31T23:59:59Z";
@@ -12,8 +12,7 @@ pub(crate) fn parse_rfc3339(text: &str) -> Result<i64, Failure> {
     if text == NO_EXPIRY_RFC3339 {
         return Ok(NO_EXPIRY_SECS);
     }
-    let time = text.parse::<Timestamp>().map(Timestamp::as_second);
-    time.map_err(|_| {
+    time::parse_secs(text).ok_or_else(|| {
         Failure::BadRequest(format!(
             "parsing time {text:?} as \"2006-01-02T15:04:05Z07:00\": expected a time in RFC 3339 \
              format"
@@ -23,8 +22,7 @@ pub(crate) fn parse_rfc3339(text: &str) -> Result<i64, Failure> {
 
 /// Formats seconds since the Unix epoch in RFC 3339. A time out of range becomes [`NO_EXPIRY_RFC3339`].
 pub(crate) fn secs_to_rfc3339(seconds: i64) -> String {
-    Timestamp::from_second(seconds)
-        .map_or_else(|_| NO_EXPIRY_RFC3339.to_owned(), |time| time.to_string())
+    time::checked_rfc3339_from_secs(seconds).unwrap_or_else(|| NO_EXPIRY_RFC3339.to_owned())
 }
 
 /// Formats seconds since the Unix epoch as an HTTP date (RFC 9110 §5.6.7).
@@ -37,11 +35,7 @@ pub(crate) fn secs_to_http_date(seconds: i64) -> Option<String> {
 
 /// Formats milliseconds since the Unix epoch in RFC 3339. 0 means no time, and gives an empty string.
 pub(crate) fn ms_to_rfc3339(ms: u64) -> String {
-    let time = i64::try_from(ms).map(Timestamp::from_millisecond);
-    match time {
-        Ok(Ok(time)) if ms > 0 => time.to_string(),
-        _ => String::new(),
-    }
+    time::format_timestamp(ms).unwrap_or_default()
 }
 
 /// Converts milliseconds since the Unix epoch to signed seconds.

@@ -8,6 +8,7 @@ use strongroom_kit::{
     Secret,
     remote::{OutboundRequest, Retry, ServerTrust},
     table::is_generic_name,
+    time::parse_secs,
 };
 
 use super::{
@@ -125,8 +126,7 @@ pub(super) async fn generate_token(
 ) -> Result<AccessToken, CredentialsError> {
     let body = json!({"scope": Vec::from_iter(scopes.split(' ')), "lifetime": "3600s"});
     let response: GenerateAccessTokenResponse = post(url, caller_token, &body).await?;
-    let expiry = response.expire_time.parse::<jiff::Timestamp>().ok();
-    let expiry = expiry.and_then(|time| u64::try_from(time.as_second()).ok());
+    let expiry = parse_secs(&response.expire_time).and_then(|seconds| u64::try_from(seconds).ok());
     let expiry = expiry.ok_or_else(|| Unavailable(format!("{API_NAME}: malformed expireTime")))?;
     Ok(AccessToken::new(
         response.access_token,

@@ -8,8 +8,9 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::HeaderMap;
 use quick_cache::sync::Cache;
 use serde::Serialize;
-use strongroom_identity::time::rfc3339;
-use strongroom_kit::{Operation, RequestFields, crypto::Sha256, response::object_to_json_bytes};
+use strongroom_kit::{
+    Operation, RequestFields, crypto::Sha256, response::object_to_json_bytes, time::rfc3339,
+};
 use zeroize::Zeroizing;
 
 use super::{

@@ -7,10 +7,9 @@ use std::{collections::VecDeque, sync::Arc};
 use prost::Message;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_identity::time::rfc3339;
 use strongroom_kit::{
     Cx, Failure, Seconds, Storable, StorageWrite, StoredRecord, ZeroizingVec, fields::StringMap,
-    response,
+    response, time::rfc3339,
 };
 
 use super::{

@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, fmt::Write as _, mem, time::Duration};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use strongroom_identity::time::rfc3339;
 use strongroom_kit::{
     Cx, Data, Failure, KeyList, Operation, Page, Response, Seconds, duration, fields::StringMap,
+    time::rfc3339,
 };
 
 use super::{

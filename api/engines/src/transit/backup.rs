@@ -19,10 +19,12 @@ use rsa::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Number;
-use strongroom_identity::time::rfc3339;
 use strongroom_kit::{
-    Cx, Data, Failure, Feature, Seconds, Secret, cpu_pool::run_each, pem, response,
+    Cx, Data, Failure, Feature, Seconds, Secret,
+    cpu_pool::run_each,
+    pem, response,
     table::is_generic_name,
+    time::{parse_ms, rfc3339},
 };
 use zeroize::Zeroizing;
 
@@ -631,8 +633,7 @@ impl TransitBackupDocument {
             },
         );
         for (number, entry, version) in decoded.await? {
-            let created_ms = entry.time.parse().map(jiff::Timestamp::as_millisecond);
-            let created_ms = created_ms.ok().and_then(|ms| u64::try_from(ms).ok());
+            let created_ms = parse_ms(&entry.time).and_then(|ms| u64::try_from(ms).ok());
             key.made.insert(
                 number,
                 created_ms.unwrap_or(entry.creation_time.saturating_mul(1000)),

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use strongroom_identity::time::rfc3339;
-use strongroom_kit::{Cx, Data, Failure, Feature, Response, Seconds, managed::ManagedKeyRef};
+use strongroom_kit::{
+    Cx, Data, Failure, Feature, Response, Seconds, managed::ManagedKeyRef, time::rfc3339,
+};
 
 use super::{
     TransitKeyPath, decode_base64,

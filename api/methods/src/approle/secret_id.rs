@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 
-use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
@@ -15,6 +14,7 @@ use strongroom_kit::{
     page::Page,
     random::{self, hmac_uuid},
     table::is_generic_name,
+    time::format_timestamp,
 };
 
 use super::{AppRole, expiry, require_role};
@@ -372,12 +372,7 @@ impl From<SecretIdEntry> for SecretIdResponse {
 
 /// Formats a time as RFC 3339. 0 becomes Go's zero time.
 fn format_rfc3339(ms: u64) -> String {
-    let time = i64::try_from(ms).ok().filter(|ms| *ms > 0);
-    let time = time.and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    time.map_or_else(
-        || "0001-01-01T00:00:00Z".to_owned(),
-        |time| time.to_string(),
-    )
+    format_timestamp(ms).unwrap_or_else(|| "0001-01-01T00:00:00Z".to_owned())
 }
 
 pub(super) async fn lookup_secret_id(

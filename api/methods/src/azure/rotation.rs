@@ -9,7 +9,8 @@ use std::time::Duration;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 use strongroom_kit::{
-    Cx, Failure, Secret, random, remote::Retry, table::is_generic_name, with_external_timeout,
+    Cx, Failure, Secret, random, remote::Retry, table::is_generic_name,
+    time::checked_rfc3339_from_secs, with_external_timeout,
 };
 
 use super::{
@@ -71,12 +72,11 @@ pub(super) async fn rotate_root(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
         "root_password_ttl must be at least 1h for a rotation",
     )?;
     let expiry = i64::try_from(cx.now().saturating_add(config.root_password_ttl().0)).ok();
-    let expiry = expiry.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
+    let expiry = expiry.and_then(checked_rfc3339_from_secs);
     let expiry = expiry.ok_or_else(|| Failure::bad_request("root_password_ttl is too long"))?;
 
     let name = format!("strongroom-{}", random::uuid()?);
-    let body =
-        json!({"passwordCredential": {"displayName": name, "endDateTime": expiry.to_string()}});
+    let body = json!({"passwordCredential": {"displayName": name, "endDateTime": expiry}});
     let graph = AzureApiClient::graph(cx, &config, &stored.current)?;
     let add_password = async {
         let application = fetch_application(&graph.api(), &config.client_id).await?;

@@ -1,5 +1,7 @@
 //! Converts Go's times and durations.
 
+use strongroom_kit::time::parse_ms;
+
 use crate::error::ConversionError;
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
@@ -26,10 +28,9 @@ pub(crate) fn parse_unix_ms(text: &str) -> Result<u64, ConversionError> {
     if text.is_empty() {
         return Ok(0);
     }
-    let time: jiff::Timestamp = text
-        .parse()
-        .map_err(|_| ConversionError::skipped("a time is not in RFC 3339 format"))?;
-    Ok(u64::try_from(time.as_millisecond()).unwrap_or(0))
+    let ms = parse_ms(text)
+        .ok_or_else(|| ConversionError::skipped("a time is not in RFC 3339 format"))?;
+    Ok(u64::try_from(ms).unwrap_or(0))
 }
 
 /// Converts a duration from nanoseconds to seconds, rounding down. A nonzero duration below one second becomes 1, because 0 means no limit.

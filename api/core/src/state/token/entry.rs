@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use ipnet::IpNet;
-use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::ROOT_POLICY;
@@ -123,12 +122,4 @@ impl TokenEntry {
             ttl => now_ms.saturating_add(ttl.saturating_mul(1000)),
         };
     }
-}
-
-/// Formats milliseconds since the Unix epoch in RFC 3339. Returns `None` for 0.
-pub(crate) fn format_timestamp(ms: u64) -> Option<String> {
-    let ms = i64::try_from(ms).ok().filter(|ms| *ms > 0)?;
-    Timestamp::from_millisecond(ms)
-        .ok()
-        .map(|time| time.to_string())
 }

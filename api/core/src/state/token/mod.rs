@@ -17,13 +17,13 @@ pub(crate) mod uses;
 use std::time::Instant;
 
 use strongroom_kit::random;
+pub(crate) use strongroom_kit::time::format_timestamp;
 use zeroize::Zeroizing;
 
 pub use self::entry::TokenEntry;
 pub(crate) use self::{
     cache::{CachedToken, TokenCache},
     caller::AuthenticatedCaller,
-    entry::format_timestamp,
     issue::{GrantedLogin, IssuedToken, encode_auth, issue_for_login, issue_wrapping_token},
 };
 use super::{effective_policies, namespaces::Namespace};

@@ -1,7 +1,7 @@
 //! When entries of the identity access list and the role tag deny list expire.
 
 use jiff::Timestamp;
-use strongroom_kit::{Cx, StoredRecord};
+use strongroom_kit::{Cx, StoredRecord, time::checked_rfc3339};
 
 use crate::aws::role::AwsAuthRole;
 
@@ -22,7 +22,5 @@ pub(super) fn expiration_ms(cx: Cx<'_>, role: &AwsAuthRole) -> u64 {
 }
 
 pub(super) fn format_rfc3339(ms: u64) -> String {
-    let time = i64::try_from(ms).ok();
-    let time = time.and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    time.unwrap_or(Timestamp::MAX).to_string()
+    checked_rfc3339(ms).unwrap_or_else(|| Timestamp::MAX.to_string())
 }
