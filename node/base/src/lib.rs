@@ -12,6 +12,8 @@
 pub mod clock;
 pub mod environment;
 pub mod errors;
+pub mod files;
+pub mod limited_input;
 pub mod process;
 
 /// Version reported to clients and peers.

@@ -2,14 +2,11 @@
 
 use std::io::{Read, Write};
 
-use strongroom_base::environment::Environment;
+use strongroom_base::{environment::Environment, limited_input::limit_input};
 use zeroize::Zeroizing;
 
 use super::{api::CliClient, output::OutputFormat};
-use crate::{
-    CliError, connection::ServerOptions, limited_input::limit_input,
-    token_storage::MAX_SECRET_BYTES,
-};
+use crate::{CliError, connection::ServerOptions, token_storage::MAX_SECRET_BYTES};
 
 /// A command's standard streams and environment, and the flags that it shares with other commands.
 pub struct CommandContext<'a> {

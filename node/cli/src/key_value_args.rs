@@ -5,8 +5,7 @@
 use std::io::Read;
 
 use serde_json::{Map, Value};
-
-use super::limited_input::limit_input;
+use strongroom_base::limited_input::limit_input;
 
 /// Maximum size of a file or of standard input.
 const MAX_INPUT_BYTES: u64 = 64 << 20;

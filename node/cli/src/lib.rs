@@ -29,7 +29,6 @@ pub mod init;
 mod key_value_args;
 pub mod kv;
 pub mod leases;
-mod limited_input;
 pub mod logical;
 pub mod login;
 pub mod migrate;

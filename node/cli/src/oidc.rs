@@ -10,9 +10,10 @@ use std::{
 use http::Method;
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value, json};
+use strongroom_base::limited_input::limit_input;
 use uuid::Uuid;
 
-use super::{CliError, CommandContext, api::CliClient, limited_input::limit_input};
+use super::{CliError, CommandContext, api::CliClient};
 
 /// How long the user has to complete the login in the browser.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(120);

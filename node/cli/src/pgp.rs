@@ -3,9 +3,10 @@
 use std::{fs, io::Read as _, path::Path};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use strongroom_base::limited_input::limit_input;
 use strongroom_kit::encoding;
 
-use super::{CliError, limited_input::limit_input};
+use super::CliError;
 
 /// Maximum size of a key file.
 const MAX_FILE_BYTES: u64 = 1 << 20;

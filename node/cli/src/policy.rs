@@ -8,12 +8,12 @@ use std::{
 use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::{Value, json};
+use strongroom_base::limited_input::limit_input;
 use strongroom_kit::case::Case as _;
 
 use super::{
     CliError, CommandContext,
     hcl::format_policy,
-    limited_input::limit_input,
     logical::ignore_not_found,
     options::{RunCommand, WithFormat, WithServer},
     output::{OrderedObject, OutputFormat, display_value},

@@ -2,13 +2,12 @@
 
 mod helper;
 
-use std::{
-    io::Write as _,
-    os::unix::fs::OpenOptionsExt as _,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
-use strongroom_base::environment::Environment;
+use strongroom_base::{
+    environment::Environment,
+    files::{WriteMode, write_atomically},
+};
 use strongroom_kit::encoding;
 use zeroize::Zeroizing;
 
@@ -72,22 +71,7 @@ pub fn store(environment: &Environment, token: &str) -> std::io::Result<()> {
     }
     let path = token_file_path(environment)
         .ok_or_else(|| std::io::Error::other("HOME is not set, so the token cannot be stored"))?;
-    let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
-    let written = std::fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&temporary)
-        .and_then(|mut file| {
-            file.write_all(token.as_bytes())?;
-            file.sync_all()
-        })
-        .and_then(|()| std::fs::rename(&temporary, &path));
-    if written.is_err() {
-        // Remove the temporary file, which may hold the token. The write error is the one reported.
-        let _ = std::fs::remove_file(&temporary);
-    }
-    written
+    write_atomically(&path, token.as_bytes(), WriteMode::ReplaceShared)
 }
 
 #[cfg(test)]

@@ -1,7 +1,12 @@
 //! Reads a file with a size limit. An oversized file is an error, and is never truncated.
 
-use std::{fs::File, io::Read as _, path::Path};
+use std::{
+    fs::File,
+    io::{ErrorKind, Read as _},
+    path::Path,
+};
 
+use strongroom_base::limited_input::{format_limit, limit_input};
 use zeroize::Zeroizing;
 
 /// Large enough for any key: growing the buffer would leave copies that are not zeroized.
@@ -10,16 +15,13 @@ const INITIAL_CAPACITY: usize = 64 << 10;
 /// Reads the file at `path`, which may have up to `max_bytes`, a whole number of KiB. The error continues a sentence that starts with the file's name.
 pub(crate) fn read_limited_file(path: &Path, max_bytes: u64) -> Result<Zeroizing<Vec<u8>>, String> {
     let mut bytes = Zeroizing::new(Vec::with_capacity(INITIAL_CAPACITY));
-    File::open(path)
-        .and_then(|file| file.take(max_bytes + 1).read_to_end(&mut bytes))
-        .map_err(|error| format!("cannot be read: {error}"))?;
-    if bytes.len() as u64 <= max_bytes {
-        return Ok(bytes);
+    match File::open(path).and_then(|file| limit_input(file, max_bytes).read_to_end(&mut bytes)) {
+        Ok(_) => Ok(bytes),
+        Err(error) if error.kind() == ErrorKind::FileTooLarge => {
+            Err(format!("is larger than {}", format_limit(max_bytes)))
+        }
+        Err(error) => Err(format!("cannot be read: {error}")),
     }
-    Err(match max_bytes >> 20 {
-        0 => format!("is larger than {} KiB", max_bytes >> 10),
-        mebibytes => format!("is larger than {mebibytes} MiB"),
-    })
 }
 
 #[cfg(test)]

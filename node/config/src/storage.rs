@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use strongroom_base::errors::format_chain;
+use strongroom_base::{
+    errors::format_chain,
+    files::{WriteMode, write_atomically},
+};
 use strongroom_client::{ClientTlsSettings, PemSource};
 use strongroom_kit::tls::ServerVerifier;
 use strongroom_raft::{ScrubOptions, SnapshotOptions};
@@ -116,10 +119,7 @@ impl RaftStorageConfig {
     /// # Errors
     /// The directory or the file cannot be written.
     pub fn persist_node_id(&self) -> std::io::Result<()> {
-        use std::{
-            io::Write as _,
-            os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
-        };
+        use std::os::unix::fs::DirBuilderExt as _;
         if !self.node_id_is_new {
             return Ok(());
         }
@@ -127,13 +127,8 @@ impl RaftStorageConfig {
             .recursive(true)
             .mode(0o700)
             .create(&self.path)?;
-        let mut file = std::fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(self.path.join(NODE_ID_FILE))?;
-        file.write_all(self.node_id.as_bytes())?;
-        file.sync_all()
+        let file = self.path.join(NODE_ID_FILE);
+        write_atomically(&file, self.node_id.as_bytes(), WriteMode::CreateNew)
     }
 }
 

@@ -9,13 +9,12 @@ use std::{
 };
 
 use serde_json::Value;
-use strongroom_base::environment::Environment;
+use strongroom_base::{environment::Environment, limited_input::limit_input};
 use strongroom_kit::hcl;
 use zeroize::Zeroizing;
 
 use super::MAX_SECRET_BYTES;
 use super::is_not_found;
-use crate::limited_input::limit_input;
 
 pub(super) struct TokenHelper {
     program: PathBuf,

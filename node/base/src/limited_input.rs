@@ -1,13 +1,22 @@
-//! Limits the size of input. Oversized input is an error, so that a truncated value is never sent to a server.
+//! Limits the size of input. Oversized input is an error, so that a truncated value is never used.
 
 use std::io::{self, Read};
 
 /// Wraps `input` so that reading fails with [`io::ErrorKind::FileTooLarge`] if it has more than `max_bytes`, a whole number of KiB.
-pub(crate) fn limit_input(input: impl Read, max_bytes: u64) -> impl Read {
+pub fn limit_input(input: impl Read, max_bytes: u64) -> impl Read {
     LimitedInput {
         // The extra byte distinguishes input that ends at the limit from input that exceeds it.
         input: input.take(max_bytes + 1),
         max_bytes,
+    }
+}
+
+/// Formats a limit for an error message, such as `64 KiB` or `1 MiB`.
+#[must_use]
+pub fn format_limit(max_bytes: u64) -> String {
+    match max_bytes >> 20 {
+        0 => format!("{} KiB", max_bytes >> 10),
+        mebibytes => format!("{mebibytes} MiB"),
     }
 }
 
@@ -22,10 +31,7 @@ impl<R: Read> Read for LimitedInput<R> {
         if self.input.limit() > 0 {
             return Ok(count);
         }
-        let limit = match self.max_bytes >> 20 {
-            0 => format!("{} KiB", self.max_bytes >> 10),
-            mebibytes => format!("{mebibytes} MiB"),
-        };
+        let limit = format_limit(self.max_bytes);
         let message = format!("the input is larger than the limit of {limit}");
         Err(io::Error::new(io::ErrorKind::FileTooLarge, message))
     }

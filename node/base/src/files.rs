@@ -1,0 +1,88 @@
+//! Writes small files so that a crash leaves the old or the new content, never a mix.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io::{self, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
+    path::Path,
+};
+
+/// How [`write_atomically`] treats an existing file and other writers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteMode {
+    /// Replaces a file that has one writer. The temporary file is always `<name>.tmp`, so the next write removes one that a crash left.
+    Replace,
+    /// Replaces a file that several processes may write at once. The temporary file has a random name.
+    ReplaceShared,
+    /// Fails with [`io::ErrorKind::AlreadyExists`] if the file exists. The temporary file has a random name.
+    CreateNew,
+}
+
+/// Writes `content` to `path` with mode 0600. The file is durable on return. A symbolic link at `path` is never followed.
+///
+/// # Errors
+/// A file operation fails. The temporary file is removed.
+pub fn write_atomically(path: &Path, content: &[u8], mode: WriteMode) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+
+    let has_one_writer = mode == WriteMode::Replace;
+    let mut temporary = tempfile::Builder::new()
+        .prefix(name)
+        .rand_bytes(if has_one_writer { 0 } else { 8 })
+        .suffix(".tmp")
+        .make_in(dir, |temporary| {
+            if has_one_writer {
+                // If a leftover cannot be removed, creating the file reports it.
+                let _ = fs::remove_file(temporary);
+            }
+            OpenOptions::new()
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(temporary)
+        })?;
+    temporary.as_file_mut().write_all(content)?;
+    temporary.as_file().sync_all()?;
+
+    match mode {
+        WriteMode::Replace | WriteMode::ReplaceShared => temporary.persist(&path)?,
+        WriteMode::CreateNew => temporary.persist_noclobber(&path)?,
+    };
+    sync_dir(dir)
+}
+
+/// Makes creations, renames and removals in `dir` durable.
+///
+/// # Errors
+/// The directory cannot be opened or synced.
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn leaves_one_private_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state");
+        write_atomically(&path, b"first", WriteMode::CreateNew).unwrap();
+        let error = write_atomically(&path, b"second", WriteMode::CreateNew).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
+        assert_eq!(fs::read(&path).unwrap(), b"first");
+
+        fs::write(dir.path().join("state.tmp"), "left by a crash").unwrap();
+        for (content, mode) in [("a", WriteMode::Replace), ("b", WriteMode::ReplaceShared)] {
+            write_atomically(&path, content.as_bytes(), mode).unwrap();
+            assert_eq!(fs::read_to_string(&path).unwrap(), content);
+            assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+        }
+    }
+}
