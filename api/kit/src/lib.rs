@@ -34,6 +34,7 @@ pub mod fips;
 pub mod glob;
 mod handlers;
 pub mod hcl;
+pub mod http_client;
 mod json_schema;
 mod json_text;
 pub mod lease;

@@ -22,7 +22,9 @@ use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
 use super::{
-    ZeroizingVec, pem,
+    ZeroizingVec,
+    http_client::{self, EnvironmentProxies},
+    pem,
     tls::{self, ServerVerificationMode, ServerVerifier},
 };
 #[doc(hidden)]
@@ -360,12 +362,12 @@ fn build_client(trust: &ServerTrust, bypasses_proxy: bool) -> Result<Client, Out
         }
     });
 
-    let mut builder = Client::builder();
-    if bypasses_proxy {
-        builder = builder.no_proxy();
-    }
-    builder
-        .tls_backend_preconfigured(trust.client_config()?)
+    let proxies = if bypasses_proxy {
+        EnvironmentProxies::Ignore
+    } else {
+        EnvironmentProxies::Use
+    };
+    http_client::builder(trust.client_config()?, proxies)
         .redirect(redirects)
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(REQUEST_TIMEOUT)

@@ -11,6 +11,7 @@ use reqwest::{
     Body, Proxy,
     dns::{Addrs, Name, Resolve, Resolving},
 };
+use strongroom_kit::http_client::{self, EnvironmentProxies};
 use url::Url;
 
 use super::{ClientTlsSettings, HttpClientError, OutboundProxies};
@@ -127,11 +128,7 @@ impl HttpTransport {
         };
         let to_client_error =
             |error| HttpClientError::from_reqwest(&error, describe_destination(route, url));
-        let builder = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
-            .no_proxy()
-            .redirect(reqwest::redirect::Policy::none())
-            .retry(reqwest::retry::never())
+        let builder = http_client::builder(tls, EnvironmentProxies::Ignore)
             .pool_max_idle_per_host(0)
             // A server may stop reading an upload for as long as its disk takes.
             .tcp_user_timeout(None)

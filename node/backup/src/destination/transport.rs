@@ -10,6 +10,7 @@ use object_store::{
         HttpResponseBody, HttpService,
     },
 };
+use strongroom_kit::http_client::{self, EnvironmentProxies};
 
 use super::listing::ListingApi;
 
@@ -31,10 +32,7 @@ impl Transport {
         let tls = rustls::ClientConfig::builder()
             .with_root_certificates(roots)
             .with_no_client_auth();
-        reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
-            .redirect(reqwest::redirect::Policy::none())
-            .retry(reqwest::retry::never())
+        http_client::builder(tls, EnvironmentProxies::Use)
             .connect_timeout(CONNECT_TIMEOUT)
             .read_timeout(READ_TIMEOUT)
             .build()
