@@ -18,6 +18,7 @@
 )]
 
 pub mod addresses;
+pub mod backoff;
 pub mod ber;
 pub mod case;
 mod compat;

@@ -23,6 +23,7 @@ use zeroize::Zeroizing;
 
 use super::{
     ZeroizingVec,
+    backoff::Backoff,
     http_client::{self, EnvironmentProxies},
     pem,
     tls::{self, ServerVerificationMode, ServerVerifier},
@@ -247,20 +248,20 @@ impl<'a> OutboundRequest<'a> {
 
         let deadline = Instant::now() + RETRY_WINDOW;
         let mut retries = 0;
-        let mut backoff = INITIAL_BACKOFF;
+        let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
         loop {
             let outcome = self.send_once(&client, url.clone()).await;
             let is_transient = match &outcome {
                 Ok(response) => (self.retry.is_transient)(response),
                 Err(error) => matches!(error, OutboundError::Broken(_) | OutboundError::Timeout),
             };
-            let is_last = retries >= self.retry.max_retries || Instant::now() + backoff > deadline;
+            let delay = backoff.next_delay();
+            let is_last = retries >= self.retry.max_retries || Instant::now() + delay > deadline;
             if !is_transient || is_last {
                 return outcome;
             }
-            sleep(with_jitter(backoff)).await;
+            sleep(with_jitter(delay)).await;
             retries += 1;
-            backoff = MAX_BACKOFF.min(backoff * 2);
         }
     }
 

@@ -12,6 +12,7 @@ use std::{path::PathBuf, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Response, StatusCode, header::LOCATION};
+use strongroom_kit::backoff::Backoff;
 use tokio::time::{Instant, timeout_at};
 use url::Url;
 
@@ -112,7 +113,7 @@ impl HttpClient {
     ) -> Result<Response<Bytes>, HttpClientError> {
         let url = parse_url(url)?;
         let deadline = Instant::now() + self.timeout;
-        let mut backoff = INITIAL_BACKOFF;
+        let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
         let mut retries_left = self.max_retries;
 
         loop {
@@ -126,12 +127,12 @@ impl HttpClient {
                 Ok(response) => is_read(method) && is_transient_failure(response),
                 Err(error) => error.is_retryable(is_read(method)),
             };
-            if !should_retry || retries_left == 0 || Instant::now() + backoff >= deadline {
+            let delay = backoff.next_delay();
+            if !should_retry || retries_left == 0 || Instant::now() + delay >= deadline {
                 return outcome;
             }
 
-            tokio::time::sleep(backoff).await;
-            backoff = MAX_BACKOFF.min(backoff * 2);
+            tokio::time::sleep(delay).await;
             retries_left -= 1;
         }
     }

@@ -11,6 +11,7 @@ use std::{
 };
 
 use metrics::gauge;
+use strongroom_kit::backoff::backoff_delay;
 use tokio::task::{Id, JoinSet};
 
 use super::{namespace_removal, poll::ScanPacer};
@@ -57,7 +58,8 @@ struct LeaderTaskState {
     task: Option<Id>,
     /// The earliest time of the next run.
     not_before: Option<Instant>,
-    backoff: Duration,
+    /// Consecutive revocation tasks that did not reach the external system.
+    failures: u32,
 }
 
 /// Schedules and owns the leader's background tasks. Dropping it aborts them all.
@@ -117,7 +119,7 @@ impl LeaderTasks {
                 now,
                 |state| {
                     let core = Arc::clone(core);
-                    let is_retry = !state.backoff.is_zero();
+                    let is_retry = state.failures > 0;
                     async move { revoke_due(&core, &queue, clock, is_retry).await }
                 },
             );
@@ -230,10 +232,11 @@ impl LeaderTasks {
         }
         if let Some(Ok(RevocationOutcome::Revoked | RevocationOutcome::Rejected(_))) = outcome {
             state.not_before = None;
-            state.backoff = Duration::ZERO;
+            state.failures = 0;
         } else {
-            state.backoff = (state.backoff * 2).clamp(MIN_BACKOFF, MAX_BACKOFF);
-            state.not_before = Some(Instant::now() + state.backoff);
+            let delay = backoff_delay(MIN_BACKOFF, MAX_BACKOFF, state.failures);
+            state.failures = state.failures.saturating_add(1);
+            state.not_before = Some(Instant::now() + delay);
         }
     }
 

@@ -4,11 +4,14 @@
 //! - A pending revocation remains until its engine reports success, or an operator forces its removal.
 //! - A failed revocation blocks no others. It is retried automatically, with exponential backoff.
 
-use std::{pin::pin, time::Instant};
+use std::{
+    pin::pin,
+    time::{Duration, Instant},
+};
 
 use futures_util::{StreamExt as _, stream};
 use metrics::{counter, describe_counter};
-use strongroom_kit::Failure;
+use strongroom_kit::{Failure, backoff::backoff_delay};
 
 use super::{
     core::Core,
@@ -32,9 +35,9 @@ use crate::{
 const CONCURRENT_REVOCATIONS: usize = 8;
 /// How often a revocation is attempted while concurrent changes to the mount's data interfere.
 const MAX_ATTEMPTS: usize = 8;
-/// The delay before the second attempt. It doubles with each attempt, up to [`MAX_BACKOFF_SECS`].
-const INITIAL_BACKOFF_SECS: u64 = 10;
-const MAX_BACKOFF_SECS: u64 = 600;
+/// The delay before the second attempt. It doubles with each attempt, up to [`MAX_BACKOFF`].
+const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(600);
 /// The maximum length of the stored error message.
 const MAX_ERROR_CHARS: usize = 240;
 const ERRORS_METRIC: &str = "vault.expire.lease_expiration.error";
@@ -194,10 +197,8 @@ fn record_failure(
         return Ok(());
     };
     if let RevocationOutcome::Rejected(_) = outcome {
-        let backoff_secs = INITIAL_BACKOFF_SECS
-            .saturating_mul(1 << revocation.attempts.min(16))
-            .min(MAX_BACKOFF_SECS);
-        schedule_retry(queue_path, now_ms + backoff_secs * 1000, batch);
+        let delay = backoff_delay(INITIAL_BACKOFF, MAX_BACKOFF, revocation.attempts);
+        schedule_retry(queue_path, now_ms + delay.as_secs() * 1000, batch);
     }
 
     revocation.attempts = revocation.attempts.saturating_add(1);

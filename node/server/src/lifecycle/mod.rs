@@ -24,6 +24,7 @@ use std::{
 
 use strongroom_base::errors::format_chain;
 use strongroom_core::ports::{InitError, JoinError, SnapshotError};
+use strongroom_kit::backoff::Backoff;
 use strongroom_raft::RaftIdentity;
 use strongroom_seal::{hsm::SealHealth, keyring::Keyring};
 use tokio::sync::mpsc;
@@ -279,7 +280,7 @@ async fn unseal(
     requests: &mut mpsc::Receiver<LifecycleRequest>,
     stop: &CancellationToken,
 ) -> Option<Keyring> {
-    let mut delay = MIN_RETRY_DELAY;
+    let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
     let mut last_reason = String::new();
     // Keep reporting the failure of an earlier attempt until this one has finished.
     if !matches!(
@@ -325,9 +326,8 @@ async fn unseal(
         tokio::select! {
             () = stop.cancelled() => return None,
             () = reject_requests(requests) => return None,
-            () = tokio::time::sleep(jittered(delay)) => {}
+            () = tokio::time::sleep(jittered(backoff.next_delay())) => {}
         }
-        delay = (delay * 2).min(MAX_RETRY_DELAY);
     }
 }
 

@@ -15,6 +15,7 @@ use std::{
 
 use strongroom_base::errors::format_chain;
 use strongroom_core::{core::Core, ports::Timer};
+use strongroom_kit::backoff::Backoff;
 use strongroom_raft::Raft;
 use strongroom_seal::keyring::Keyring;
 use tokio::sync::Notify;
@@ -209,7 +210,7 @@ async fn wait_for_catch_up(serving: &ServingHandle, restores: u64) -> CatchUp {
 
 /// Decrypts the keys in the state with the HSM, retrying until it succeeds.
 async fn decrypt_newest_keys(supervisor: &CoreSupervisor) -> (Arc<SealBundle>, Keyring) {
-    let mut delay = MIN_RETRY_DELAY;
+    let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
     loop {
         let error = match decrypt_restored_keys(&supervisor.key_store, &supervisor.restorer).await {
             Ok(decrypted) => {
@@ -236,8 +237,7 @@ async fn decrypt_newest_keys(supervisor: &CoreSupervisor) -> (Arc<SealBundle>, K
         if previous.is_none_or(|previous| *previous != reason) {
             tracing::error!("{reason}");
         }
-        tokio::time::sleep(jittered(delay)).await;
-        delay = (delay * 2).min(MAX_RETRY_DELAY);
+        tokio::time::sleep(jittered(backoff.next_delay())).await;
     }
 }
 
