@@ -18,6 +18,7 @@
 )]
 
 pub mod addresses;
+pub mod backoff;
 pub mod ber;
 pub mod case;
 mod compat;
@@ -34,8 +35,12 @@ pub mod fips;
 pub mod glob;
 mod handlers;
 pub mod hcl;
+<<<<<<< HEAD
 #[doc(hidden)]
 pub mod jose;
+=======
+pub mod http_client;
+>>>>>>> dup3
 mod json_schema;
 mod json_text;
 pub mod lease;
@@ -58,6 +63,7 @@ pub mod store;
 pub mod table;
 pub mod template;
 pub mod testing;
+pub mod time;
 pub mod tls;
 pub mod tools;
 pub mod unsupported;
