@@ -35,12 +35,9 @@ pub mod fips;
 pub mod glob;
 mod handlers;
 pub mod hcl;
-<<<<<<< HEAD
+pub mod http_client;
 #[doc(hidden)]
 pub mod jose;
-=======
-pub mod http_client;
->>>>>>> dup3
 mod json_schema;
 mod json_text;
 pub mod lease;
