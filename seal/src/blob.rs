@@ -1,4 +1,4 @@
-//! Stored values encrypted by a seal key: core parameters, data keys, and the canary that identifies the key.
+//! Stored values encrypted by a seal key: core parameters (the root key, the keyring and similar small, critical values), data keys (`dek`), and the canary that identifies the key.
 //!
 //! In: a usable key ([`SealCipher`]), in an HSM or in memory. Out: blobs (`envelope` defines the format), or their plaintext.
 //!
@@ -29,7 +29,7 @@ pub(crate) trait SealCipher {
     /// The key's version in the seal configuration.
     fn version(&self) -> u32;
 
-    /// The suite with which the key wraps data keys.
+    /// The suite (the stored identifier of the algorithms) with which the key wraps data keys.
     fn dek_suite(&self) -> EnvelopeSuite;
 
     /// The suite with which the key encrypts core parameters directly, or `None` if it can encrypt only data keys.
@@ -103,9 +103,9 @@ pub(crate) fn encrypt_core(
     }
 }
 
-/// Decrypts the output of [`encrypt_core`] for the same `path`.
+/// Decrypts the output of [`encrypt_core_parameter`] for the same `path`.
 ///
-/// Rejects a form that [`encrypt_core`] would not have chosen: a short value under a data key is a forgery, made with a data key read from a node's memory.
+/// Rejects a form that [`encrypt_core_parameter`] would not have chosen: if the key could have encrypted the value directly, one under a data key is a forgery, made with a data key read from a node's memory.
 pub(crate) fn decrypt_core(
     key: &dyn SealCipher,
     path: &str,
@@ -164,7 +164,7 @@ pub(crate) fn self_test(key: &dyn SealCipher) -> Result<(), HsmFault> {
     }
 }
 
-/// Creates a canary with `key`, and returns `intent` as the record of an active key.
+/// Creates a canary with `key`, and returns `intent`, the key's planned record, as the record of an active key.
 pub(crate) fn activate_with_canary(
     key: &dyn SealCipher,
     intent: &SealKey,
@@ -220,7 +220,7 @@ pub(crate) enum SealKeyUse {
     Decrypt(u32),
     /// Encrypts a data key or a core parameter.
     Encrypt(u32),
-    /// Encrypts one chunk of a direct value. The caller proves the key afterwards, once for all chunks.
+    /// Encrypts one chunk of a value under direct seal wrap. The canary is not decrypted after each chunk: the caller does that once, after the last one.
     EncryptChunk(u32),
 }
 

@@ -1,6 +1,6 @@
 //! The seal configuration: which seal keys the cluster uses, and how its recovery key is split into shares.
 //!
-//! In and out: JSON. It is stored in plaintext because a node needs it to unseal, and a joining node receives it from a peer that it cannot verify yet. So everything in it is validated, and nothing in it is secret.
+//! In and out: JSON. It is stored in plaintext because a node needs it to unseal, and a joining node receives it from a peer that it cannot verify yet. So everything in it is validated, and it holds secrets only in encrypted form.
 //!
 //! Invariants
 //! - `format` is known; at least one key; versions are unique; exactly one key is active and it carries a canary.
@@ -76,7 +76,7 @@ pub struct ShareConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SealKeyState {
-    /// Chosen, but not yet proved to exist. Initialization records this before it changes anything in the HSM.
+    /// Chosen, but may not exist yet, and has no canary. Such a record is called an *intent*. Initialization stores it before it changes anything in the HSM.
     Intent,
     /// Exists and is usable, but wraps nothing until every node has found it in its HSM.
     Prepared,
@@ -96,7 +96,7 @@ pub enum KeyOrigin {
     Adopted,
 }
 
-/// The kind of key that encrypts a seal key which is not in an HSM.
+/// The kind of *protector*: the key or service that encrypts a software seal key, that is, one which is not in an HSM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KeyProtectorKind {
@@ -146,7 +146,7 @@ pub struct ProtectedSealKey {
     /// The configured name of the encrypting key, if it differs from `id`: an alias, or a key name without a version.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub configured_as: String,
-    /// The encrypted seal key, in Base64.
+    /// The encrypted seal key: in Base64, or as a remote service returned it.
     pub blob: String,
 }
 
@@ -175,9 +175,9 @@ pub struct SealKey {
     pub state: SealKeyState,
     /// See [`KeyOrigin`].
     pub origin: KeyOrigin,
-    /// `CKA_LABEL`.
+    /// `CKA_LABEL`. For a software key, the name of the key that first protected it, which is not updated when the protector changes.
     pub label: String,
-    /// `CKA_ID` in hex; empty when an adopted key has none.
+    /// `CKA_ID` in hex; empty for a software key, and when an adopted key has none.
     pub cka_id: String,
     /// Label of the HMAC key. Always set with CBC, and with OAEP if the HSM supports an HMAC key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -199,7 +199,7 @@ pub struct SealKey {
     /// When the key was put into use, in milliseconds since the Unix epoch, if the caller recorded it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_ms: Option<u64>,
-    /// The encrypted key material of a software key. `None` if the key is in an HSM.
+    /// How a software key is kept at rest: its key material, encrypted by its protector. `None` if the key is in an HSM, or is an intent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<ProtectedSealKey>,
     /// Name of the seal that holds the key. If empty, the name is the seal type.
@@ -218,14 +218,14 @@ pub struct BreakGlass {
     pub sharing: ShareConfig,
     /// Hex of a value derived from the key, used to check that shares combine to it.
     pub fingerprint: String,
-    /// Base64 of the public key and pre-shared key that encrypt for the break-glass key, wrapped by the active seal key.
+    /// Base64 of the *recipient*, wrapped by the active seal key: the public key and pre-shared key with which nodes encrypt for the break-glass key.
     pub recipient: String,
     /// When the key was last used to give the cluster a new seal key, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_ms: Option<u64>,
 }
 
-/// Returns the seal type, as written in a `seal` stanza. A `protector_kind` of `None` means an HSM.
+/// Returns the seal type, as written in a `seal` stanza. A `protector_kind` of `None` means an HSM. No stanza has the type `former`, which marks an older key that another seal key wraps.
 pub(crate) fn seal_type_name(protector_kind: Option<KeyProtectorKind>) -> &'static str {
     match protector_kind {
         None => "pkcs11",
@@ -254,7 +254,7 @@ impl SealKey {
         }
     }
 
-    /// Returns the seals of all parts, each as `KIND/NAME`, sorted.
+    /// Returns the seals of all parts, each as `TYPE/NAME`, sorted.
     #[must_use]
     pub fn seals(&self) -> Vec<String> {
         let id = |part: &Self| {
@@ -412,7 +412,7 @@ pub struct SealConfig {
     format: u32,
     recovery: ShareConfig,
     keys: Vec<SealKey>,
-    /// How often the unseal keys were replaced. `None` if never.
+    /// How many times the unseal keys were replaced. `None` if never.
     #[serde(skip_serializing_if = "Option::is_none")]
     rekeys: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -468,7 +468,7 @@ impl TryFrom<UnvalidatedSealConfig> for SealConfig {
 }
 
 impl SealConfig {
-    /// Creates a configuration at feature level 1. It is not validated until it is serialized, parsed or opened.
+    /// Creates a configuration at feature level 1. It is not validated until [`SealConfig::to_json`] is called, or it is parsed or opened.
     #[must_use]
     pub fn new(recovery: ShareConfig, keys: Vec<SealKey>) -> Self {
         Self {
@@ -514,7 +514,7 @@ impl SealConfig {
         }
     }
 
-    /// Returns how often the unseal keys were replaced.
+    /// Returns how many times the unseal keys were replaced.
     #[must_use]
     pub fn rekeys(&self) -> u32 {
         self.rekeys.unwrap_or_default()
@@ -565,7 +565,7 @@ impl SealConfig {
         })
     }
 
-    /// Returns how the recovery key is split into shares.
+    /// Returns how the recovery key, or with a Shamir seal the unseal key, is split into shares.
     #[must_use]
     pub fn recovery(&self) -> ShareConfig {
         self.recovery

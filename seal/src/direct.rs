@@ -7,8 +7,7 @@
 //!
 //! Invariants
 //! - No data key exists: every byte passes through the HSM.
-//! - A chunk authenticates its value, position and path, and the number of chunks. So chunks cannot be reordered, dropped, appended, or
-//!   taken from another value.
+//! - A chunk authenticates the random ID of its value, its position, the path and the number of chunks. So chunks cannot be reordered, dropped, appended, or taken from another value.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! Entropy augmentation: an HSM's random numbers, mixed into the system's.
 //!
-//! In: seeds from HSMs. Out: a keystream that is XORed over the output of the system's generator. There is one pool per process, as there is one such generator.
+//! In: seeds from HSMs. Out: a keystream that is XORed over the output of the system's generator. There is one pool per process, as there is one such generator. In this crate it covers [`fill_random`](crate::secret::fill_random), and so all keys, but not nonces or the coefficients of Shamir shares.
 //!
 //! Invariants
 //! - The keystream does not depend on the bytes that it covers, so the result is unpredictable if either source is. A bad HSM cannot reduce the entropy.

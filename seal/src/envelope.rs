@@ -1,4 +1,4 @@
-//! The format of everything that the HSM has encrypted: a versioned, self-describing blob.
+//! The format of everything that a seal key has encrypted: a versioned, self-describing blob. "HSM" also stands for a software seal key here.
 //!
 //! ```text
 //! magic "SRW" | ver u8 = 1 | suite u8 | key u32 BE | [hkey u32 BE]        hkey: suites 2, 5 and 6
@@ -8,7 +8,9 @@
 //!   iv_len u8 | iv | [mac 32] | ciphertext (suite 4: with its tag)
 //! ```
 //!
-//! In: bytes. Out: their fields, with every length checked before any HSM call. Nothing here decrypts.
+//! `suite` selects the algorithms ([`EnvelopeSuite`]). `key` and `hkey` are the versions of the seal key and of its HMAC key. `dek` means data key.
+//!
+//! In: bytes. Out: their fields, with every length field checked before any HSM call. Nothing here decrypts.
 //!
 //! Invariants
 //! - The encoding is canonical: a parsed blob encodes back to the same bytes.
@@ -189,7 +191,7 @@ impl SealCiphertextRef<'_> {
     }
 }
 
-/// A blob of suites 4 and 5.
+/// A value that the seal key encrypted directly: a blob of suite 4 or 5.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct WholeBlob<'a> {
     pub(crate) header: BlobHeader,
@@ -198,7 +200,7 @@ pub(crate) struct WholeBlob<'a> {
     pub(crate) sealed: SealCiphertextRef<'a>,
 }
 
-/// A blob of suites 1 to 3, or 6.
+/// A wrapped data key and the value that it encrypted: a blob of suites 1 to 3, or 6.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct EnvelopedBlob<'a> {
     pub(crate) header: BlobHeader,

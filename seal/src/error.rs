@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{config::SealConfigError, secret::RandomError};
 
-/// Why a seal operation failed.
+/// Why a seal operation failed, with any type of seal. "As any HSM call" in this crate's documentation means `Unavailable`, `Timeout`, `Overloaded`, `PinRefused` or `Misconfigured`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum HsmError {
     /// The HSM is unreachable or failing, and is being reconnected. Retry later.
@@ -78,7 +78,7 @@ pub enum HsmError {
     /// The blob is damaged, was moved, or was encrypted by another key. The HSM is healthy.
     #[error("a value sealed by the HSM is damaged or was moved")]
     Rejected,
-    /// The blob names a key version that the seal configuration does not have.
+    /// The blob names a key version that the seal configuration does not have, or whose key this node has not found or decrypted.
     #[error("no seal key of version {version} is known")]
     KeyUnknown {
         /// The key version in the blob.
@@ -197,9 +197,9 @@ impl fmt::Display for SealHealth {
 /// Classifies a PKCS#11 error by the recovery that it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pkcs11ErrorClass {
-    /// The module reports invalid data. So does a module with another key or a broken secure channel, so the canary decides.
+    /// The module reports invalid data. So does a module with another key or a broken secure channel, so the data is blamed only if the key still decrypts its canary.
     Data,
-    /// Either the data or the HSM is at fault. The canary decides.
+    /// Either the data or the HSM is at fault: the data, if the key still decrypts its canary.
     Ambiguous,
     /// A new session may be enough.
     Session,
@@ -397,7 +397,7 @@ fn classify_return_code(rv: RvError) -> Pkcs11ErrorClass {
 }
 
 impl HsmError {
-    /// Whether the HSM responds, but does not show the cluster's key.
+    /// Whether the HSM responds, but has no key with the label, or only one that is not the cluster's.
     pub(crate) fn is_key_absent(&self) -> bool {
         matches!(self, Self::KeyMissing { .. } | Self::KeyForeign { .. })
     }

@@ -24,7 +24,7 @@ pub enum ValueLayer {
     },
     /// A data key wrapped by the HSM, and data encrypted by it.
     SealWrapped {
-        /// Number of the suite.
+        /// Number of the suite, the combination of algorithms: 1, 2, 3 or 6 in `envelope`.
         suite: u8,
         /// Version of the seal key in the seal configuration.
         key_version: u32,
@@ -35,7 +35,7 @@ pub enum ValueLayer {
     },
     /// Encrypted in the HSM as a whole.
     HsmWhole {
-        /// Number of the suite.
+        /// Number of the suite, the combination of algorithms: 4 or 5 in `envelope`.
         suite: u8,
         /// Version of the seal key in the seal configuration.
         key_version: u32,
@@ -73,7 +73,7 @@ pub enum ValueLayer {
 /// The kind of a stored key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoredKeyName {
-    /// Plain name of a core parameter.
+    /// The plaintext name of a value that is needed before unsealing.
     Core(String),
     /// An encrypted name. Holds the length of each encrypted segment in bytes, which is 16 more than its plaintext.
     Encrypted(Vec<usize>),

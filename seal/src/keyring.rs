@@ -95,6 +95,7 @@ pub(crate) struct BarrierTermKey {
     pub(crate) term: u32,
     pub(crate) key: Zeroizing<[u8; 32]>,
     pub(crate) install_time_ms: u64,
+    /// The cluster's write count when the key was installed.
     pub(crate) puts_at_install: u64,
 }
 
@@ -197,7 +198,7 @@ impl Keyring {
             && crate::constant_time_eq(&*self.hmac_key, &*other.hmac_key)
     }
 
-    /// Adds the terms of `primary` that this keyring lacks. Returns `false`, and changes nothing, if the keyrings have diverged so that one cannot decrypt what the other encrypts.
+    /// Adds the terms of `primary` that this keyring lacks. Returns `false`, and changes nothing, if the keyrings have different origins or different keys for a term, or if this one has a higher active term.
     #[must_use]
     pub fn adopt_terms(&mut self, primary: Self) -> bool {
         let is_equal = |left: &[u8], right: &[u8]| crate::constant_time_eq(left, right);

@@ -2,10 +2,19 @@
 //!
 //! In: paths, plaintext, stored bytes, an HSM configuration. Out: ciphertext, stored keys, key records to be stored by the caller. Nothing here does network I/O, knows about HTTP or replication, or writes a file. The one exception is the PIN guard ([`hsm::guard`]), because a rejected PIN must be recorded on the node that tried it.
 //!
+//! Terms that the glossary of ARCHITECTURE.md lacks
+//! - *Blob*: a ciphertext of a seal key, with a header that names the key's version and the *suite*, its combination of algorithms (`envelope`).
+//! - *Core parameter*: a small, critical value that the seal key encrypts directly, or under a data key of its own: the root key, the keyring, the recovery key, a root token. The `core` in `wrap_core` means this.
+//! - *Data key* (`dek`): a random key that encrypts values in this process, and is stored wrapped by the seal key.
+//! - *Software key*: a seal key that is not in an HSM. Its *protector* (unseal keys, a static key or a remote service) encrypts it for storage.
+//! - *Intent*: the record of a seal key that is chosen, but may not exist yet and has no canary.
+//! - To *prove* a key is to decrypt its canary with it. To *open* a seal configuration is to find or decrypt its keys and prove them. An HSM's open keys are *pinned*: every new connection must find and prove the active one again.
+//! - *Context*: the state of a PKCS#11 library from C_Initialize to C_Finalize.
+//!
 //! Invariants
 //! - Secrets live in types that wipe themselves and show nothing in `Debug` ([`secret`]).
 //! - Bytes from disk, a peer or the HSM are parsed with bounds checks, never indexed. Data that does not authenticate is rejected.
-//! - Every format starts with a version (or a magic and a version). An unknown version is rejected.
+//! - Barrier values, blobs, the keyring, the seal configuration and the PIN guard carry a format version. An unknown version is rejected.
 #![cfg_attr(
     test,
     allow(

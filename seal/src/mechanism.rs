@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Mechanism {
-    /// `CKM_AES_GCM`, 12-byte IV, 16-byte tag.
+    /// `CKM_AES_GCM` with a 16-byte tag. The IV has 12 bytes, or 16 if the HSM generates such IVs.
     AesGcm,
     /// `CKM_AES_CBC_PAD`, authenticated by `CKM_SHA256_HMAC` under a second key.
     AesCbcPadHmac,

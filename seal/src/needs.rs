@@ -20,7 +20,7 @@ use crate::{
 #[allow(deprecated)]
 pub use crate::compat::needs::*;
 
-/// One more than a valid seal configuration allows: 256 versions, each with 16 combinations of slots.
+/// Maximum number of distinct [`Wrapping`]s that are counted. One more than a valid seal configuration allows: 256 versions, each with 16 combinations of slots.
 const MAX_GROUPS: usize = 4097;
 
 /// The keys that can decrypt a stored value, according to its header.
@@ -66,7 +66,7 @@ impl Wrapping {
             .filter_map(|(part, is_filled)| is_filled.then_some(part))
     }
 
-    /// Returns the keys outside the cluster's data, any one of which decrypts such a value. Empty if no recorded key does.
+    /// Returns the parts that an HSM or a protector must open, any one of which decrypts such a value. A part that another seal key wraps is replaced by that key's parts. Empty if no recorded key decrypts the value.
     #[must_use]
     pub fn keys(self, config: &SealConfig) -> Vec<&SealKey> {
         let mut keys = Vec::new();
@@ -145,7 +145,7 @@ impl SealKeyRequirements {
         let Some(wrapping) = Wrapping::from_stored(stored) else {
             return;
         };
-        // A full map already includes a group that no key decrypts, so further groups can be ignored.
+        // A full map already includes a wrapping that no key decrypts, so the data is known to be unreadable, and values with further wrappings need not be counted.
         if self.0.len() < MAX_GROUPS || self.0.contains_key(&wrapping) {
             *self.0.entry(wrapping).or_default() += 1;
         }

@@ -2,7 +2,7 @@
 //!
 //! A virtual machine that is rolled back to a memory snapshot, or started twice from one, resumes with the same random generator state and repeats its "random" numbers. Using one AES-GCM nonce for two plaintexts reveals their XOR and the authentication key. So the nonce is not the random number itself, but HMAC-SHA256 over that number and everything that is encrypted and authenticated. A repeated number then yields a different nonce for a different value. For the same value at the same path it yields the same ciphertext, which reveals only that the two are equal.
 //!
-//! With a working generator this is as good as a random nonce, and the same limits apply. In the `fips` build only envelopes use these nonces; the FIPS module generates the others.
+//! With a working generator this is as good as a random nonce, and the same limits apply. In the `fips` build only envelopes and the IVs passed to an HSM use these nonces; the FIPS module generates the others.
 //!
 //! Source: the synthetic IV of Rogaway and Shrimpton, "Deterministic Authenticated-Encryption" (2006), here with randomness.
 

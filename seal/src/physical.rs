@@ -4,7 +4,7 @@
 //!
 //! Invariants
 //! - Two names that may refer to the same key count as the same key, because a seal's name does not identify the device behind it.
-//! - A key that a node plans from its configuration is [acceptable](SealConfig::is_acceptable_next_key) to that configuration.
+//! - A seal key that a node plans from its `seal` stanzas [matches](SealConfig::is_acceptable_next_key) those stanzas.
 
 mod cloud;
 
@@ -194,7 +194,7 @@ pub fn have_same_seals(left: &[ConfiguredKey], right: &[ConfiguredKey]) -> bool 
 
 /// Names the physical key that `part` is, or is encrypted by. For a part wrapped by another seal key, names the key that it was created with.
 fn physical_key_name(part: &SealKey, rekeys: u32) -> PhysicalKeyName {
-    // The intent for a software key has no `kept` yet. Unlike the intent for an HSM key, it has no ID.
+    // An intent (a planned key) for a software key has no encrypted key material in `kept` yet. Unlike the intent for an HSM key, it has no ID.
     let is_software_intent = part.state == SealKeyState::Intent
         && part.origin == KeyOrigin::Generated
         && part.cka_id.is_empty();
@@ -249,7 +249,7 @@ impl SealConfig {
         std::iter::once(name).chain(hmac).collect()
     }
 
-    /// Returns the keys that encrypted `part` before the current one, as far as they are recorded.
+    /// Returns the keys that have encrypted the software key `part`, as far as they are recorded: the unseal keys before each rekey, or else the key that it was created with, which may still be the current one.
     #[must_use]
     pub fn former_keys(&self, part: &SealKey) -> Vec<PhysicalKeyName> {
         /// Bounds the list: the count comes from stored data.
@@ -312,7 +312,7 @@ impl SealConfig {
             .is_some_and(|key| matches_stanzas(key, configured, is_match))
     }
 
-    /// Whether `next`, a prepared key or an intent, has a node's seals, each with the configured key or the one in use.
+    /// Whether `next`, a prepared or planned key, has exactly one part for each enabled stanza, with either the key that the stanza names or the key that the seal uses now.
     #[must_use]
     pub fn is_acceptable_next_key(&self, next: &SealKey, configured: &[ConfiguredKey]) -> bool {
         let active = self.active_keys();

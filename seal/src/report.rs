@@ -25,7 +25,7 @@ pub enum OutermostLayer {
     Barrier,
     /// A data key that the seal key wraps.
     Envelope,
-    /// An envelope for a value that the seal key cannot encrypt in one call: the key is RSA, or the value is too long.
+    /// An envelope that is the strongest form possible, because the seal key cannot encrypt the value in one call: the key is RSA, or the value is too long.
     EnvelopeOnly,
     /// The seal key encrypted the whole value directly, in one call.
     Whole,
@@ -64,6 +64,7 @@ pub fn header(stored: &[u8]) -> ProtectionHeader {
             outer.unwrap_or(OutermostLayer::Unrecognized)
         };
         let weakest = filled.map(slot_encryption).min();
+        // `weakest` is `None` if only the break-glass slot is filled.
         let outer = match weakest {
             Some(OutermostLayer::Unrecognized) => OutermostLayer::Unrecognized,
             _ if slots.body.is_some() => OutermostLayer::Envelope,

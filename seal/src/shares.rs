@@ -5,8 +5,8 @@
 //! The arithmetic is `blahaj`'s, which works in GF(2^8) modulo 0x11d; Vault works modulo 0x11b. The two fields are isomorphic, so secrets and shares are mapped between them: the map sends 2 (a generator of `blahaj`'s field) to 3 (a generator of Vault's).
 //!
 //! Invariants
-//! - Every share has its own random x, never 0 (a share at 0 would be the secret).
-//! - A wrong set of shares is not detected here. The caller must compare the recovered key with the wrapped copy.
+//! - Every share of several has its own random x, never 0 (a share at 0 would be the secret).
+//! - A wrong set of shares is not detected here. The caller must verify the recovered key, by its stored record or by decrypting the seal key with it.
 
 use blahaj::{Share, Sharks};
 use rand::seq::SliceRandom;

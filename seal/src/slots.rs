@@ -7,7 +7,7 @@
 //! suite 9: each slot holds the value in chunks (`direct`); also used with one seal, and never with a break-glass key
 //! ```
 //!
-//! A seal's slot is a core parameter blob (see `envelope`), or empty if that seal was unavailable. Slots are in the order of the key's parts in the seal configuration. The last slot belongs to the break-glass key, and is empty if the cluster has none.
+//! In suites 7 and 8, a seal's slot is a blob (see `envelope`) that its key has encrypted. In any suite, it is empty if that seal was unavailable. Slots are in the order of the key's parts in the seal configuration. The last slot belongs to the break-glass key, and is empty if the cluster has none.
 //!
 //! Invariants
 //! - Each slot authenticates itself and its key's version. Removing a slot makes a value partially wrapped or damaged, but never turns it into another value.
@@ -27,6 +27,7 @@ pub(crate) const SUITE_DIRECT: u8 = 9;
 pub(crate) struct SlottedBlob<'a> {
     /// Version of the seal key.
     pub(crate) key_version: u32,
+    /// The slot of each seal, in the order of the key's parts.
     pub(crate) seals: Vec<&'a [u8]>,
     pub(crate) break_glass: &'a [u8],
     /// The data that the data key encrypted. Set only for suite 8.

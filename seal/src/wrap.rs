@@ -2,13 +2,13 @@
 //!
 //! In: a path and barrier ciphertext. Out: an envelope (`envelope` defines the format). Unwrapping reverses this.
 //!
-//! There are two levels of protection. [`SealWrapper::wrap`] encrypts under data keys that many values share, so an attacker who reads one from this process's memory can forge envelopes under it indefinitely. With [`SealWrapper::hsm_seal`] the HSM encrypts the value itself, so reading memory is not enough; it is for the few values that must not be forged, such as root tokens. [`SealWrapper::wrap_direct`] does the same for a mount's values of any size, and caches nothing.
+//! There are two levels of protection. [`SealWrapper::wrap`] encrypts under data keys (DEKs) that many values share, so an attacker who reads one from this process's memory can forge envelopes under it indefinitely. With [`SealWrapper::hsm_seal`] the HSM encrypts the value itself, so reading memory is not enough; it is for the few values that must not be forged, such as root tokens. [`SealWrapper::wrap_direct`] does the same for a mount's values of any size, and caches nothing.
 //!
 //! Invariants
 //! - A value wrapped by one of these methods cannot be unwrapped as the output of another.
 //! - One data key is used for at most `MAX_VALUES_PER_DEK` values and for at most `DEK_LIFETIME`, so the HSM's speed limits batches, not writes. Each value has its own key, derived from the data key.
-//! - The HSM's decryptions are cached under a digest of everything that it authenticated: at most `CACHE_CAPACITY` entries, each for at most `CACHE_TTL`. Data keys are wiped on eviction. Concurrent readers of one entry share one HSM call.
-//! - While the HSM is unavailable, wrapping fails. Nothing is written unwrapped.
+//! - Except for direct seal wrap, the HSM's decryptions are cached under a digest of everything that it authenticated: at most `CACHE_CAPACITY` entries in each cache, each for at most `CACHE_TTL`. Data keys are wiped on eviction, but the last one for writing stays in memory until it is replaced or cleared. Concurrent readers of one entry share one HSM call.
+//! - When the HSM becomes unavailable, [`SealWrapper::wrap`] works until the current data key reaches one of its limits, and then fails. The other methods of wrapping need the HSM for every value. Nothing is written unwrapped.
 
 use std::{
     sync::{Arc, Mutex as StdMutex, PoisonError, Weak},
@@ -65,6 +65,7 @@ struct CurrentDek {
 
 struct WriteDek {
     dek: Arc<DataKey>,
+    /// The start of every envelope under this key: the header and the wrapped data key.
     prefix: Arc<[u8]>,
     created: Instant,
     use_count: u32,
@@ -128,9 +129,9 @@ impl SealWrapper {
         Ok(std::mem::take(&mut *value).into())
     }
 
-    /// Encrypts a short `barrier_ciphertext` directly in the HSM, bound to `path`.
+    /// Encrypts a short `barrier_ciphertext` directly in the HSM, bound to `path`. With several seals, one that responds is enough.
     ///
-    /// RSA-OAEP can encrypt only a key, so with it the HSM wraps a data key that is used for this value alone.
+    /// RSA-OAEP can encrypt only a key, so with it, and for a value above 8 KiB, the HSM wraps a data key that is used for this value alone.
     ///
     /// # Errors
     /// As any HSM call.

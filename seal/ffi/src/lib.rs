@@ -1,4 +1,4 @@
-//! The two PKCS#11 calls for which cryptoki 0.12 has no safe wrapper. No other library in the workspace uses `unsafe`.
+//! The two PKCS#11 calls for which cryptoki 0.12 has no safe wrapper. Apart from the allocator (`node/allocator`), no other library in the workspace uses `unsafe`.
 //!
 //! Invariants
 //! - Like cryptoki, this crate trusts the library that the operator configured to conform to PKCS#11.

@@ -5,7 +5,7 @@
 //! Invariants
 //! - Stored value: `term u32 BE | version u8 = 1 | nonce 12 | ciphertext | tag 16` (input + 33 bytes); associated data is
 //!   the first five bytes and the logical path. The first byte is 0, so no value looks like a seal-wrap envelope.
-//! - Nonces are random, and do not repeat for different values even if the random generator repeats (see `nonce`; in the `fips` build the FIPS module generates them).
+//! - Nonces are random, and do not repeat for different values even if the random generator repeats (see `nonce`). In the `fips` build the FIPS module generates them instead.
 //! - One key encrypts at most [`MAX_ENCRYPTIONS`] values across the cluster; after that, encryption fails with [`BarrierError::Exhausted`]. The caller supplies the cluster's write count. Source: NIST SP 800-38D §8.3.
 //! - Stored keys: see `names`.
 
@@ -64,12 +64,12 @@ pub struct ActiveBarrierKey {
     pub term: u32,
     /// When the key was installed, in milliseconds since the Unix epoch.
     pub install_time_ms: u64,
-    /// The cluster's write count when the key was installed.
+    /// The cluster's write count (the number of values ever put) when the key was installed.
     pub puts_at_install: u64,
 }
 
 impl ActiveBarrierKey {
-    /// Returns how many values the key has encrypted, given the cluster's current write count `puts`.
+    /// Estimates how many values the key has encrypted: the growth of the cluster's write count, now `puts`, since the key was installed.
     #[must_use]
     pub fn encryptions(&self, puts: u64) -> u64 {
         puts.saturating_sub(self.puts_at_install)
@@ -132,12 +132,12 @@ impl Barrier {
     /// Decodes the direct child of `folder` that is, or contains, `stored_key`.
     ///
     /// # Errors
-    /// `Damaged` when the key does not lie below `folder` or its name does not authenticate.
+    /// `Damaged` when the key does not lie below `folder` or its name does not authenticate; `Path` when `folder` is not valid.
     pub fn child(&self, folder: &str, stored_key: &[u8]) -> Result<DecodedChild, BarrierError> {
         self.inner().names.child(folder, stored_key)
     }
 
-    /// Decrypts `stored_key` to its logical path. Returns `None` for the plaintext name of a core parameter.
+    /// Decrypts `stored_key` to its logical path. Returns `None` for a plaintext name from [`core_key`].
     ///
     /// # Errors
     /// `Damaged` when a segment does not authenticate.

@@ -29,7 +29,7 @@ const MAX_CACHED_FOLDERS: usize = 4096;
 /// Maximum length of an encrypted segment, in bytes.
 pub(crate) const MAX_SEGMENT_LEN: u16 = 4096 + 16;
 
-/// Returns the stored key of a core parameter that must be readable before unsealing, such as `core/seal-config`.
+/// Returns the stored key, with `name` in plaintext, of a value that must be readable before unsealing, such as `core/seal-config`.
 #[must_use]
 pub fn core_key(name: &str) -> Vec<u8> {
     let mut key = Vec::with_capacity(1 + name.len());
@@ -45,7 +45,7 @@ pub struct DecodedChild {
     pub name: String,
     /// Whether the stored key has more segments, which makes the child a folder.
     pub is_folder: bool,
-    /// The position at which a listing continues: it sorts after the child and everything below it, and before the next child.
+    /// The position after which a listing continues: for a value, its own stored key; for a folder, a key that sorts after everything below it and before the next child.
     pub skip_to: Vec<u8>,
 }
 

@@ -27,6 +27,7 @@ pub struct HsmHelperConfig {
 pub struct ClientPin {
     /// Whether no token has accepted the PIN yet.
     pub(crate) is_new: bool,
+    /// The tokens of this node's seals.
     pub(super) seals: Vec<SealToken>,
     /// See [`Library::data_dir`](super::managed::Library::data_dir).
     pub(super) data_dir: PathBuf,
@@ -40,7 +41,9 @@ pub(crate) struct SealToken {
     pub(super) serial: Option<String>,
     /// Whether the client's PIN equals the seal's PIN.
     pub(super) has_pin: bool,
+    /// Path of the seal's PIN guard.
     pub(crate) guard: PathBuf,
+    /// The seal's [`HsmConfig::ignore_pin_flags`].
     pub(crate) ignores_flags: bool,
 }
 
@@ -52,7 +55,7 @@ impl ClientPin {
             .any(|seal| !seal.has_pin && seal.matches(slot, info))
     }
 
-    /// Returns the seal that uses this token and this PIN, or `None` if the PIN will not be sent to the token.
+    /// Returns the seal that uses this token and this PIN. Returns `None` if no seal uses the token, or if one uses it with a different PIN.
     pub(crate) fn seal_for_token(&self, slot: Slot, info: &TokenInfo) -> Option<&SealToken> {
         if self.is_wrong_for(slot, info) {
             return None;
@@ -72,7 +75,7 @@ impl SealToken {
     }
 }
 
-/// No HSM gets faster with more worker threads than this.
+/// The upper limit of [`HsmConfig::max_parallel`].
 const MAX_THREADS: usize = 64;
 
 /// Where the HSM is and how to use it.
@@ -119,7 +122,7 @@ pub struct HsmConfig {
     pub ignore_pin_flags: bool,
     /// Set for [managed keys](super::managed). `None` means that the operator configured the PIN.
     pub client_pin: Option<ClientPin>,
-    /// Whether the HSM seeds [`crate::entropy`]. If so, it does not count as connected until it has supplied a seed.
+    /// Whether the HSM supplies seeds to [`crate::entropy`]. If so, a connection is not healthy until it has supplied one.
     pub gives_entropy: bool,
     /// The helper process that loads the module. `None` loads it in this process.
     #[serde(skip)]

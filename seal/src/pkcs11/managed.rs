@@ -4,9 +4,9 @@
 //!
 //! Invariants
 //! - Every login has its own [helper process](super::helper). PKCS#11 state is per process, so the seal's context, login and queue are never shared, even if the module and the token are.
-//! - A new PIN is tried only in [`ManagedKeyPool::register`]. After one wrong PIN, no new PIN is tried with that library until an operator calls [`reset_guards`]. Accepted PINs have their own guards and keep working.
+//! - A new PIN is tried only in [`ManagedKeyPool::register`]. After one wrong PIN, this node tries no new PIN with that library until an operator calls [`reset_guards`]. Accepted PINs have their own PIN guard for each token, and keep working.
 //! - A seal's token never receives a PIN other than the seal's, because a counted wrong PIN would keep nodes from unsealing. If the token's PIN was changed, the seal's guard counts the one attempt with the old PIN as its own.
-//! - No label that a seal uses, or will use after a rotation, is looked up or given to a key.
+//! - No key is registered or generated under a label that a seal uses, or would derive from it in a rotation.
 //! - A signature is returned only if the registered public key verifies it.
 
 use std::{
@@ -42,13 +42,14 @@ use crate::{
 #[allow(deprecated)]
 pub use crate::compat::managed::*;
 
-/// Maximum number of helper processes. The least recently used one is evicted.
+/// Maximum number of cached connections, each with its own helper process. The least recently used one is evicted.
 const MAX_CONNECTIONS: usize = 16;
-/// A context may never show a key that was created after C_Initialize, so a connection older than this is replaced when a key is missing.
+/// Some modules show a key that was created after C_Initialize only after the next one, so a connection older than this is replaced when a key is missing.
 const STALE_AFTER: Duration = Duration::from_secs(10);
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 /// Each guard has its own directory, because a login locks the directory.
 const GUARD_FILE: &str = "guard";
+/// The one guard of a library under which all PINs are tried at registration.
 const NEW_PINS_GUARD_DIR: &str = "new";
 
 /// A PKCS#11 module that the operator offers for managed keys.
@@ -372,7 +373,7 @@ impl ManagedKeyPool {
     }
 }
 
-/// Calls [`guard::reset`] for all guards of `library`. Returns `false` if it has none.
+/// Calls [`guard::reset`] for all PIN guards of `library`, and clears the node's record of rejected PINs for all tokens. Returns `false` if the library has no guards.
 ///
 /// # Errors
 /// If a guard file cannot be replaced, or a login is in progress.

@@ -9,8 +9,8 @@
 //!
 //! Invariants
 //! - PKCS#11 calls have no timeout, so none runs on a caller's thread, and every call through this module has a deadline.
-//! - A rejected PIN is tried only once, even across restarts, and every login is recorded on disk before it begins ([`login::guard`]).
-//! - The cluster's keys are identified by a canary, never by a label alone ([`config`](crate::config)), and are proved again while they are in use ([`keys::proof`]).
+//! - A rejected PIN is not tried again, even after a restart, until an operator resets the PIN guard or the seal has logged in with another PIN. Every login is recorded on disk before it begins ([`login::guard`]).
+//! - The cluster's keys are identified by a canary, never by a label alone ([`config`](crate::config)), and must decrypt it again while they are in use ([`keys::proof`]).
 //! - An HSM outage is not fatal to the node: calls fail immediately, and succeed again when the HSM recovers.
 
 pub(crate) mod config;

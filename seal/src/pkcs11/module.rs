@@ -1,4 +1,6 @@
 //! One supervised PKCS#11 module, with the same interface in this process ([`InProcessModule`]) and in a helper process ([`IsolatedModule`]).
+//!
+//! Opening a seal configuration *pins* its keys: they are found and *proved* (they decrypt their canaries) now and at every reconnect. An unpinned key, such as a snapshot's, is found and proved for each call.
 
 use std::sync::{Arc, Mutex};
 
@@ -79,7 +81,7 @@ impl Pkcs11Module {
         })
     }
 
-    /// Returns a handle to the same connection that has no keys open.
+    /// Returns a handle to the same connection that has no keys open, and uses those that it opens without pinning them.
     pub(crate) fn view(&self) -> Self {
         Self {
             view: Some(Arc::default()),
@@ -87,7 +89,7 @@ impl Pkcs11Module {
         }
     }
 
-    /// Makes the next [`Pkcs11Module::open`] restart the context.
+    /// Makes the next [`Pkcs11Module::open`] call C_Finalize and C_Initialize, after which a module shows keys that were created meanwhile.
     pub(crate) async fn mark_stale(&self) -> Result<(), HsmError> {
         match &self.host {
             ModuleHost::InProcess(local) => {

@@ -39,7 +39,7 @@ impl Aes256Gcm {
         Some(std::mem::take(&mut *out))
     }
 
-    /// Not an approved service, since the nonce comes from outside the module.
+    /// Encrypts with the caller's `nonce`, under a single-use `key` that was derived from that nonce. Not a FIPS-approved service, since the nonce comes from outside the FIPS module.
     pub(crate) fn encrypt_once(
         key: &[u8; 32],
         header: &[u8],

@@ -39,7 +39,7 @@ impl Aes256Gcm {
         Some(out)
     }
 
-    /// Encrypts with exactly this nonce, for a key that is derived from it.
+    /// Encrypts with the caller's `nonce`, under a single-use `key` that was derived from that nonce.
     pub(crate) fn encrypt_once(
         key: &[u8; 32],
         header: &[u8],

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A seal handles only the parts that are recorded under its name and type.
-//! - An HSM is asked to use a part only after that exact record was pinned in it, because it may have been unavailable when the other seals opened new records.
+//! - An HSM is asked to use a part only after that exact record was *pinned* in it (opened, so that it is found and checked against its canary at every connection). The HSM may have been unavailable when the other seals opened new records.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
@@ -61,7 +61,7 @@ pub(super) struct SealBackend {
     pub(super) location: SealKeyLocation,
     /// Fingerprints of the records that are known to be pinned in the HSM.
     pinned: Arc<Mutex<Vec<Option<String>>>>,
-    /// The last shared proof. Locked while the next one runs.
+    /// The last outcome of [`SealBackend::prove_shared`]. Locked while the next proof runs.
     shared_proof: Arc<tokio::sync::Mutex<Option<SharedProof>>>,
 }
 
@@ -110,7 +110,7 @@ impl SealBackend {
         }
     }
 
-    /// Returns the seal's `KIND/NAME`, as in [`SealKey::seals`].
+    /// Returns the seal's `TYPE/NAME`, as in [`SealKey::seals`].
     pub(super) fn id(&self) -> String {
         format!(
             "{}/{}",
@@ -159,7 +159,7 @@ impl SealBackend {
         self.pinned.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Opens this seal's parts of `config`, and adds software keys to `soft_keys`. Returns whether the seal has a part of the active key. Cancel safe.
+    /// Opens this seal's parts of `config`: pins them in its HSM, or decrypts them into `soft_keys`. Returns whether the seal has a part of the active key. Cancel safe.
     pub(super) async fn open(
         &self,
         config: &SealConfig,
@@ -171,7 +171,7 @@ impl SealBackend {
             SealKeyLocation::Hsm(_) if seal_keys.keys().is_empty() => {}
             SealKeyLocation::Hsm(module) => {
                 let pinned = self.pin_keys(module, &seal_keys, search).await;
-                // Another seal opens the active key, and this HSM must still find the prepared key although its own active part is destroyed.
+                // This HSM's part of the active key is gone, but another seal can open that key. Pin the prepared key anyway, so that a rotation can replace the lost part. The error is still returned.
                 if pinned.as_ref().is_err_and(HsmError::is_key_absent)
                     && seal_keys.prepared().is_some()
                     && config.active_parts().count() > 1
@@ -236,7 +236,7 @@ impl SealBackend {
         }))
     }
 
-    /// Proves that the seal itself can use `part`, as it must at startup. A key that is already in memory does not count.
+    /// Proves that the seal itself can use `part`, as it must at startup, by decrypting the canary. A software key is decrypted again for this, even if it is already in memory.
     pub(super) async fn prove(&self, part: &SealKey) -> Result<(), HsmError> {
         if let Some(protector) = self.protector() {
             return soft::decrypt_and_prove(protector, part).await.map(drop);

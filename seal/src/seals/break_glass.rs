@@ -13,7 +13,7 @@ use crate::{
     software::break_glass::BreakGlassKey,
 };
 
-/// The path to which the wrapped recipient is bound.
+/// The path to which the wrapped *recipient* is bound: the keys with which nodes encrypt for the break-glass key.
 pub(super) const RECIPIENT_PATH: &str = "core/break-glass";
 
 impl Hsm {

@@ -1,10 +1,10 @@
 //! Creates seal keys: a cluster's first key, its successors, and the keys with which it adds, removes or replaces a seal.
 //!
-//! In: the cluster's seal configuration. Out: records for the caller to commit.
+//! In: the cluster's seal configuration. Out: records for the caller to commit: first an *intent*, which names a key that may not exist yet, then the finished key.
 //!
 //! Invariants
 //! - A new key has one part in each enabled seal. The seals of a version never change.
-//! - A cluster leaves all its seals at once only if operators have consented with their shares.
+//! - A *migration*, in which a cluster leaves all its seals at once, is planned only after [`Hsm::allow_migration`], which the server calls when operators have submitted their shares.
 
 use std::sync::atomic::Ordering;
 
@@ -90,7 +90,7 @@ impl Hsm {
 
     /// Plans the successor of the active key of `config`, as an intent for [`Hsm::establish_key`]. Changes nothing in the HSM.
     ///
-    /// A successor is needed if the node's configuration names other seals or a label that the cluster has never used, or if `is_requested` asks for a newly generated key. Otherwise returns `None`.
+    /// A successor is needed if the node's configuration names other seals or a label that the cluster has never used, or if `is_requested` asks for a newly generated key. Returns `None` otherwise, and for a migration that operators have not consented to.
     ///
     /// # Errors
     /// As [`Hsm::plan_key`]; also `Misconfigured` if keys cannot be replaced or generated.
@@ -244,7 +244,7 @@ impl Hsm {
         Ok(Some(config.with_updated_parts(&changed)))
     }
 
-    /// Returns `config` with its older software keys and its break-glass recipient rewrapped by the active key, which is activated at `now_ms`.
+    /// Returns `config` with its older software keys and its break-glass recipient rewrapped by the active key. If this node was unsealed with the break-glass key, `now_ms` is recorded as the time of that use.
     ///
     /// # Errors
     /// As [`Hsm::wrap_core_by`].

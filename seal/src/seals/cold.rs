@@ -1,10 +1,10 @@
-//! Opens a snapshot's seal configuration as a node would at a cold start, without affecting the keys in use.
+//! Opens a snapshot's seal configuration as a node would at a cold start, that is, after a restart with no keys in memory, without affecting the keys in use.
 //!
 //! In: a seal configuration, and how its values are wrapped. Out: a second handle that uses it, or the keys that cannot be opened.
 //!
 //! Invariants
 //! - Only the configured seals count, never a seal key that is open in memory. For unseal keys and the break-glass key, operators act as the seal, so a key that they submitted to this node counts while the configuration calls for it. Unseal keys that a rekey has replaced count only if they were submitted again for the snapshot.
-//! - An HSM is queried over its existing login. Only if it does not show the key does a helper process log in, under the PIN guard, because some modules hide a key that was imported after their context was created.
+//! - An HSM is queried over its existing login. Only if it does not show the key does a helper process log in, under the PIN guard, because some modules hide a key that was imported after C_Initialize.
 
 use std::{
     mem::discriminant,
@@ -67,7 +67,7 @@ impl SealKeyFailure {
             && discriminant(&self.error) == discriminant(&other.error)
     }
 
-    /// Returns the name of the seal whose HSM may show the key in a new context.
+    /// If the key was not found, returns the name of its seal, whose HSM may show it after a fresh C_Initialize.
     fn possibly_hidden_by(&self) -> Option<&str> {
         if !self.error.is_key_absent() {
             return None;
@@ -177,7 +177,7 @@ impl Hsm {
         requirements.count(|wrapping| !self.can_decrypt(config, wrapping))
     }
 
-    /// Whether the keys with which `other` would decrypt `blob` are recorded in this handle's configuration.
+    /// Whether each key that `other` has for decrypting `blob` is also recorded in this handle's configuration.
     #[must_use]
     pub fn shares_keys_of(&self, other: &Self, blob: &[u8]) -> bool {
         let opened = other.opened();

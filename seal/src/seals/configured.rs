@@ -24,7 +24,7 @@ impl Hsm {
             .collect()
     }
 
-    /// Proves that the seal can use `part`, as it must at startup. Unseal keys are not checked, because operators enter them.
+    /// Proves that the seal can use `part`, as it must at startup, by decrypting the canary. Unseal keys are not checked, because operators enter them.
     ///
     /// # Errors
     /// `Misconfigured` if no seal has the key, or the seal has a different key with that name; otherwise as any HSM call.

@@ -17,7 +17,7 @@ use crate::{
     slots,
 };
 
-/// A value with more chunks waits for every seal, because the grace period might never be enough for a slower one.
+/// Once one seal has encrypted a value of up to this many chunks, the others get only a grace period (`race`). A longer value waits for every seal, because a slower one might never finish in that time.
 const MAX_CHUNKS_WITH_GRACE: usize = 16;
 
 impl SealKey {
@@ -142,7 +142,7 @@ impl Hsm {
         race::first_success(attempts).await
     }
 
-    /// Encrypts `chunks` with one seal's key, and then proves that key.
+    /// Encrypts `chunks` with one seal's key, and then proves that it is still the cluster's key by decrypting its canary.
     async fn encrypt_chunks(
         &self,
         part: &SealKey,

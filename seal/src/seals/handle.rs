@@ -24,7 +24,7 @@ use crate::{
 #[derive(Clone)]
 pub struct Hsm(
     pub(super) Arc<SealHandleState>,
-    /// See [`Hsm::bound_to`].
+    /// The seal configuration whose keys this handle is restricted to; see [`Hsm::bound_to`].
     Option<Arc<SealConfig>>,
 );
 
@@ -32,9 +32,10 @@ pub struct Hsm(
 pub(super) struct SealHandleState {
     /// The seals, in priority order. Replaced only while `pinning_lock` is held.
     pub(super) backends: RwLock<Arc<[SealBackend]>>,
+    /// The decrypted seal keys that are not in an HSM.
     pub(super) soft_keys: SoftKeys,
     pub(super) opened: RwLock<Option<Arc<OpenedSealKeys>>>,
-    /// Held while keys are being pinned in an HSM.
+    /// Held while keys are being opened (pinned) in an HSM, which keeps one set at a time, and while the seals are replaced.
     pub(super) pinning_lock: Mutex<()>,
     /// Whether the node is configured to be unsealed with the break-glass key.
     pub(super) is_break_glass_mode: bool,
@@ -44,7 +45,7 @@ pub(super) struct SealHandleState {
     pub(super) changed: watch::Sender<()>,
     /// See [`Hsm::allow_migration`].
     pub(super) is_migration_allowed: AtomicBool,
-    /// Seals whose HSM has shown a snapshot's key only in a new context.
+    /// Seals whose HSM has shown a snapshot's key only to a new process. Their modules are reinitialized when the restore opens its keys.
     pub(super) stale_seals: std::sync::Mutex<Vec<String>>,
     /// See [`Hsm::set_failed_trial`].
     pub(super) failed_trial: std::sync::Mutex<Option<FailedTrial>>,
@@ -53,7 +54,7 @@ pub(super) struct SealHandleState {
         std::sync::Mutex<Option<(Arc<SecretBytes>, std::time::Instant)>>,
 }
 
-/// An unseal trial in which a seal responded, and did not decrypt the cluster's keys.
+/// A failure of the server's periodic test of auto-unseal, in which a seal responded but did not decrypt the cluster's keys.
 pub(super) struct FailedTrial {
     /// Fingerprint of the seal key that was active during the trial. Its successor is not affected.
     pub(super) fingerprint: Option<String>,
@@ -78,9 +79,6 @@ impl Hsm {
     }
 
     /// Creates a handle that uses static keys instead of an HSM. A new cluster uses the first key.
-    ///
-    /// # Panics
-    /// Never.
     #[must_use]
     pub fn with_static_keys(keys: Vec<Arc<StaticKey>>) -> Self {
         let location = SealKeyLocation::Software(KeyProtector::Static(keys).into());
@@ -135,7 +133,7 @@ impl Hsm {
         Self(Arc::clone(&self.0), Some(Arc::new(config.clone())))
     }
 
-    /// Whether this handle may use the keys of `opened`.
+    /// Whether this handle may use the keys of `opened`: no version in it has a different key than in the configuration that the handle is bound to.
     pub(super) fn may_use(&self, opened: &SealConfig) -> bool {
         let mut bound_keys = self.1.iter().flat_map(|config| config.keys());
         bound_keys.all(|bound_key| {

@@ -1,10 +1,10 @@
-//! Opens the cluster's seal keys, and reports the health of the seals.
+//! Opens the cluster's seal keys (finds each in its HSM or decrypts it, and checks it against its canary), and reports the health of the seals.
 //!
 //! In: a seal configuration, and the key combined from operators' shares. Out: usable keys, health.
 //!
 //! Invariants
 //! - Opening needs only one part of the active key. [`Hsm::open_missing_parts`] later opens the parts of seals that were unavailable.
-//! - A cluster with a break-glass key is not open until its recipient is decrypted, so nothing is ever wrapped without that slot.
+//! - A cluster with a break-glass key is not open until its *recipient*, the keys that encrypt for it, is decrypted. So nothing is ever wrapped without the break-glass slot.
 
 use std::sync::{Arc, PoisonError};
 
@@ -34,12 +34,12 @@ use crate::{
 };
 
 impl Hsm {
-    /// Pins the cluster's keys: finds each key and proves it by its canary, now and at every reconnect. With several seals, one is enough.
+    /// Finds each of the cluster's keys and proves it by its canary. An HSM *pins* its keys: it repeats that at every reconnect. With several seals, one is enough.
     ///
     /// A missing key is searched for again in a new context (C_Finalize and C_Initialize).
     ///
     /// # Errors
-    /// `KeyMissing`, `KeyDuplicate` or `KeyForeign` depending on what has the label; `Misconfigured` when `config` is invalid or needs a seal that is not configured; `PinRefused`; `Locked` when operators must first submit their shares; `Unavailable` or `KeyServer` when the HSM or key service is unavailable. After an error, the previously pinned keys stay pinned.
+    /// `KeyMissing`, `KeyDuplicate` or `KeyForeign` depending on what has the label; `Misconfigured` when `config` is invalid or needs a seal that is not configured; `PinRefused`; `Locked` when operators must first submit their shares; `Unavailable` or `KeyServer` when the HSM or key service is unavailable. After an error, the previous configuration stays open, but an HSM that timed out uses only the keys that both have.
     pub async fn open(&self, config: &SealConfig) -> Result<(), HsmError> {
         self.open_all(config, KeySearch::UnlessPinned).boxed().await
     }
@@ -278,6 +278,7 @@ impl Hsm {
         })
     }
 
+    /// Returns, for each part of the active key, its seal's name and a future that proves it.
     fn proofs<'a>(&'a self, config: &'a SealConfig) -> Vec<(&'a str, race::SealAttempt<'a, ()>)> {
         let proof = |part: &'a SealKey| {
             let attempt = async move { self.backend_for(part)?.prove(part).await };

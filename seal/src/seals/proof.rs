@@ -1,6 +1,6 @@
-//! Handles a failed proof of the seal key: the node reports it and stops wrapping values.
+//! Handles a failed *proof*: a seal responds, but does not decrypt what the cluster's key encrypted. The node reports that, and stops seal-wrapping values.
 //!
-//! When an HSM fails a proof, its supervisor rejects all calls (`pkcs11/supervisor`). A failure that only the caller's unseal trial can detect is recorded here.
+//! When an HSM fails to decrypt the canary, its supervisor rejects all calls (`pkcs11/supervisor`). Other failures show only in the *unseal trial*, the server's periodic decryption of the stored keys as at startup. They are recorded here.
 
 use super::handle::{FailedTrial, Hsm};
 use crate::{
@@ -35,7 +35,7 @@ impl Hsm {
 
     /// Records the `reason` why the seals of `config` respond but do not decrypt the cluster's keys. `None` clears the failure.
     ///
-    /// Until it is cleared, no data key and no direct value is wrapped. Core parameters still are, so that the seal key can be rotated.
+    /// Until it is cleared, no new data key and no value under direct seal wrap is wrapped. [`Hsm::wrap_core`] and its variants still work, so that the seal key can be rotated.
     pub fn set_failed_trial(&self, config: &SealConfig, reason: Option<String>) {
         *lock(&self.0.failed_trial) =
             config

@@ -3,7 +3,7 @@
 //! In: the seals of a reloaded configuration. Out: the handle uses all of them, or is unchanged.
 //!
 //! Invariants
-//! - A new or changed seal is used only after it has logged in and opened its part of the active key. The old one serves until then.
+//! - A new or changed seal is used only after it has logged in and, if keys are open and it has a part of the active key, decrypted that part's canary. The old one serves until then.
 //! - A new or changed HSM runs in a helper process. In this process its library may already be logged in, and would accept any PIN.
 //! - A node whose keys are open never switches to a set of seals that could not unseal it.
 
@@ -31,7 +31,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const DRAIN_DELAY: Duration = Duration::from_secs(2);
 
 impl Hsm {
-    /// Switches to `seals`, given in priority order. Seals named in `unchanged` keep their connection. Calls must not overlap, and must not switch to or from unseal keys.
+    /// Switches to `seals`, given in priority order. Seals named in `unchanged` keep their connection. Two reloads must not overlap, and none may switch to or from unseal keys.
     ///
     /// # Errors
     /// If a new seal does not work, no seal can use the active key, or an HSM has no helper process. Nothing changes in that case.

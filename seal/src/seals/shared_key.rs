@@ -1,11 +1,11 @@
-//! The stored record of the key that operators hold in shares. The record is wrapped by the seal key.
+//! The stored record of the *shared key*: the recovery or unseal key, which operators hold in shares. The record is wrapped by the seal key.
 //!
 //! ```text
 //! key 32               a recovery key, or a cluster's first unseal key
 //! 1 u8 | digest 32     an unseal key that has replaced another
 //! ```
 //!
-//! Invariant: a new unseal key is never stored. Old unseal keys decrypt the seal key, and would thus reveal the new unseal key and everything that it protects.
+//! Invariant: an unseal key from a rekey is never stored. Old unseal keys decrypt the seal key, and would thus reveal the new unseal key and everything that it protects.
 
 use super::{backend::SealBackend, handle::Hsm};
 use crate::{

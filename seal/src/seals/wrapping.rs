@@ -3,7 +3,7 @@
 //! In: plaintext or a data key. Out: a blob in the format of `envelope` if one key can decrypt it, or of `slots` if several can. Unwrapping reverses this.
 //!
 //! Invariants
-//! - Data that a node needs to unseal is wrapped by all seals or not at all. Other data is wrapped by the seals that respond, and shows whether any is missing ([`is_partial`](crate::wrap::is_partial)).
+//! - [`Hsm::wrap_core`] and [`Hsm::wrap_core_by`] wrap with all seals or not at all. The other methods wrap with the seals that respond, and the result shows whether any is missing ([`is_partial`](crate::wrap::is_partial)).
 
 use std::{sync::Arc, time::Instant};
 
@@ -35,7 +35,7 @@ enum WrapRequirement {
 }
 
 impl Hsm {
-    /// Encrypts a core parameter, bound to `path`, with every seal of the active key. Returns a self-describing blob.
+    /// Encrypts a core parameter (a small, critical value such as the root key or the keyring), bound to `path`, with every seal of the active key. Returns a self-describing blob.
     ///
     /// # Errors
     /// `Misconfigured` before [`Hsm::open`]; otherwise as any HSM call: `Unavailable`, `Timeout`, `Overloaded`, `PinRefused`.
@@ -44,7 +44,7 @@ impl Hsm {
             .await
     }
 
-    /// Like [`Hsm::wrap_core`], but only with the seals that respond. For values that are short-lived, or are rewrapped when the other seals recover.
+    /// Like [`Hsm::wrap_core`], but succeeds if *any* seal responds, and leaves the slots of the others empty. In break-glass mode, the break-glass slot alone is enough. For values that are short-lived, or are rewrapped when the other seals recover.
     ///
     /// # Errors
     /// As [`Hsm::wrap_core`], if no seal succeeds.
@@ -88,7 +88,7 @@ impl Hsm {
     /// Decrypts the output of [`Hsm::wrap_core`] for the same `path`.
     ///
     /// # Errors
-    /// `Rejected` when the blob is damaged, was moved, or comes from another HSM key; `KeyUnknown` when the pinned configuration lacks its key version; otherwise as any HSM call.
+    /// `Rejected` when the blob is damaged, was moved, or comes from another HSM key; `KeyUnknown` when the open configuration lacks its key version; otherwise as any HSM call.
     pub async fn unwrap_core(&self, path: &str, blob: &[u8]) -> Result<SecretBytes, HsmError> {
         self.unwrap_core_with_config(&self.opened_for(blob)?.config, path, blob)
             .await
@@ -165,11 +165,13 @@ impl Hsm {
         self.unwrap_with_part(key, path, blob).await
     }
 
+    /// Returns the open keys, for decrypting `blob`. Fails if it is not a wrapped value, or no keys are open.
     fn opened_for(&self, blob: &[u8]) -> Result<Arc<OpenedSealKeys>, HsmError> {
         let version = crate::slots::wrapped_by(blob).ok_or(HsmError::Rejected)?;
         self.opened().ok_or(HsmError::KeyUnknown { version })
     }
 
+    /// Encrypts a core parameter with the key of `version`, or the active key for `None`.
     async fn wrap_whole(
         &self,
         version: Option<u32>,
@@ -330,7 +332,7 @@ impl Hsm {
             let call = async {
                 let backend = self.backend_for(part)?;
                 let outcome = backend.module_for(part)?.with_key(key_use, work).await;
-                // Check again that `part` is pinned: a worker finds the key by its version, which a restore may have reassigned while the call was queued.
+                // Check again that the HSM has `part` open: a worker finds the key by its version, which a restore may have reassigned while the call was queued.
                 let module = backend.module_for(part)?;
                 outcome.map_err(|error| match key_use {
                     SealKeyUse::Decrypt(_) => self.read_error(module, error),

@@ -1,10 +1,10 @@
-//! Protects a software seal key at rest.
+//! Protectors: the static keys, unseal keys and remote services that encrypt a software seal key (one that is not in an HSM) at rest.
 //!
 //! In: a seal key, or its record. Out: the encrypted key, or the decrypted one. Changing the protector therefore changes only the key's record, and nothing that the key encrypted has to be rewrapped.
 //!
 //! Invariants
-//! - A protector's ciphertext is bound to its purpose. After decrypting a key, the caller also checks its canary.
-//! - The key from operators' shares is accepted only if it decrypts the cluster's seal key.
+//! - The ciphertext of a static or unseal key is bound to [`PROTECTED_KEY_PATH`]; a remote service receives only the key. After decrypting a key, the caller also checks its canary.
+//! - Setting the key from operators' shares does not verify it. `Hsm::unlock` first checks that it decrypts the cluster's seal key ([`is_unseal_key_for`]).
 
 use std::{
     fmt,

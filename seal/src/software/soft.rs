@@ -159,7 +159,7 @@ pub(crate) async fn establish(protector: &KeyProtector, version: u32) -> Result<
     let key = SoftKey::new(version, Arc::new(random_array()?));
     let protected = protector.encrypt_key(&key).await?;
     let mut record = plan(protector, version)?;
-    // The label outlives `kept`, so it must name the key itself and not an alias.
+    // The record's `kept` changes with the protector, and then only the label names the original key. So it must name the key itself and not an alias.
     if !protected.id.is_empty() {
         record.label.clone_from(&protected.id);
     }

@@ -35,7 +35,7 @@ use crate::{
 /// Slightly longer than the helper waits for its module to shut down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// A PKCS#11 module in a helper process, which exits when this is dropped. [`crate::hsm::Hsm`] documents the methods.
+/// A PKCS#11 module in a helper process, which exits when this is dropped. Its methods are the remote equivalents of those of `InProcessModule`.
 pub(crate) struct IsolatedModule {
     link: Arc<HelperLink>,
     /// Bounds the calls that wait for a call permit.
@@ -82,6 +82,7 @@ impl IsolatedModule {
         self.link.health.subscribe()
     }
 
+    /// Returns the keys that the helper has found, or `None` unless the HSM is healthy.
     pub(crate) fn keys(&self) -> Option<Vec<SealKeyDescriptor>> {
         if *self.link.health.borrow() != SealHealth::Ok {
             return None;
@@ -165,6 +166,7 @@ impl IsolatedModule {
         };
         let keys = PinnedKeys::from_config(config);
 
+        // Twice the usual deadline, for two requests: the search for the key, and the operation.
         self.call(2, move |link, deadline| {
             let unpinned = Some(keys.clone());
             link.send_request(&HelperRequest::Find { keys, version }, &[], deadline)?;
@@ -276,6 +278,7 @@ struct HelperCipher<'a> {
     link: &'a HelperLink,
     key: SealKeyDescriptor,
     key_use: SealKeyUse,
+    /// The records with which the helper finds and proves the key for each call, or `None` if it is pinned, that is, already open on the helper's connection.
     unpinned: Option<PinnedKeys>,
     deadline: Instant,
 }

@@ -7,8 +7,8 @@
 //!
 //! Invariants
 //! - The PIN is sent over the socket, never in command-line arguments.
-//! - A new helper receives the cluster's keys before it connects. No request reaches the HSM until their canaries have been decrypted.
-//! - There is one helper at a time, and it exits when the socket closes.
+//! - A replacement helper receives the records of the cluster's open keys before it connects. No request reaches the HSM until the active key has decrypted its canary.
+//! - A module has one helper at a time, which exits when the socket closes.
 //! - A responsive helper is not killed during a login until the PIN guard's retry delay has passed, because two logins with unknown outcomes require an operator.
 //!
 //! This isolates faults, but is not a sandbox: the helper runs as the node's user, and sees everything that the HSM decrypts.

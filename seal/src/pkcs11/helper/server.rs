@@ -21,7 +21,7 @@ use crate::{
 };
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
-/// A module that was connected and has then been down for this many call deadlines may have exhausted a resource that C_Finalize does not release.
+/// The helper is replaced if its module was connected and has then been down for this many call deadlines: it may have exhausted a resource that C_Finalize does not release.
 const WEDGED_DEADLINE_FACTOR: u32 = 30;
 
 /// Serves the node whose socket is standard input, until the node closes it. The process should then exit without running the module's exit handlers, because a call may still be running in the module.
@@ -84,6 +84,7 @@ pub fn serve() -> io::Result<()> {
     }
 }
 
+/// The helper's end of the socket to the node.
 struct NodeSocket(Mutex<UnixStream>);
 
 impl NodeSocket {
@@ -173,6 +174,7 @@ async fn handle_request(
     Ok((response, None))
 }
 
+/// Runs `work` with a key of the `unpinned` records or, for `None`, with one that is pinned (open on the connection).
 async fn with_key<T, F>(
     module: &InProcessModule,
     unpinned: Option<PinnedKeys>,

@@ -1,7 +1,7 @@
 //! The node's thread that starts a helper process, reads its messages, and replaces it when it exits, reports a fault or stops responding.
 //!
 //! Invariants
-//! - The circuit breaker opens before callers learn that a call was lost.
+//! - When a helper is lost, the health becomes `Down`, which rejects new calls, before the callers in flight get their errors.
 //! - Callers never write to the socket. A helper that does not read blocks only the writer thread, until it is killed.
 
 use std::{
@@ -58,7 +58,9 @@ struct HelperLinkState {
     last_id: u64,
     /// The keys in the helper's last status.
     keys: Vec<SealKeyDescriptor>,
+    /// The records of the keys that were last opened, which a replacement helper must find and prove.
     pinned: Option<PinnedKeys>,
+    /// Whether the HSM responded with a key that is missing or not the cluster's, and has not been healthy since.
     failed_proof: bool,
     is_stopping: bool,
 }
@@ -98,7 +100,7 @@ impl HelperLink {
             let mut state = lock(&self.state);
             state.last_id += 1;
             let id = state.last_id;
-            // Only a ciphertext that no HSM produced can exceed the frame limit.
+            // A request that exceeds the frame limit counts as invalid input: no genuine value or ciphertext is that long.
             let frame = wire::encode(&(id, request), secret).map_err(|_| HsmError::Rejected)?;
             match state
                 .frame_sender

@@ -25,12 +25,13 @@ const MAX_FRAME_PART_BYTES: usize = 4 << 20;
 #[derive(Serialize, Deserialize)]
 pub(super) struct HelperStartup<Config> {
     pub(super) config: Config,
+    /// The keys that the previous helper had open. This one must find them and check their canaries before it serves requests.
     pub(super) pinned: Option<PinnedKeys>,
     /// See [`HsmHelperConfig::max_memory`](super::HsmHelperConfig::max_memory).
     pub(super) max_memory: u64,
 }
 
-/// The keys in one module, which need not form a valid seal configuration.
+/// The records of the seal keys in one module, which need not form a valid seal configuration.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct PinnedKeys(ShareConfig, Vec<SealKey>);
 
@@ -47,15 +48,19 @@ impl PinnedKeys {
 /// Each later frame sent to the helper, paired with a request ID that the response repeats.
 #[derive(Serialize, Deserialize)]
 pub(super) enum HelperRequest {
+    /// Selects a key without changing the HSM; see [`Hsm::plan_key`](crate::hsm::Hsm::plan_key).
     Plan(SealKeySpec),
-    /// The frame's secret is the input.
+    /// Uses a managed key. The frame's secret is the input.
     Managed(ManagedKeyOperation),
+    /// Generates or adopts a planned key; see [`Hsm::establish_key`](crate::hsm::Hsm::establish_key).
     Establish(Box<SealKey>),
+    /// Finds the keys, checks their canaries, and *pins* them: every later connection repeats that.
     Open {
         keys: PinnedKeys,
         /// Search for the keys even if they are already pinned.
         again: bool,
     },
+    /// Makes the next `Open` call C_Finalize and C_Initialize first.
     MarkStale,
     /// Reads the attributes of the pinned key with this version.
     Attributes(u32),
@@ -88,6 +93,7 @@ pub(super) enum HelperResponse {
     Opened(PinnedKeys),
     Done,
     Attributes(SealKeyAttributes),
+    /// The result of `Encrypt`.
     Sealed(SealCiphertext),
     /// The frame's secret is the output.
     Managed,
@@ -102,6 +108,7 @@ pub(super) enum HelperMessage {
     Status {
         health: SealHealth,
         keys: Option<Vec<SealKeyDescriptor>>,
+        /// Whether the HSM responded with a key that is missing or not the cluster's, and has not been connected since.
         failed_proof: bool,
     },
     /// The response to the request with this ID.

@@ -1,6 +1,6 @@
 //! Reads the attributes of a seal key, for the seal report.
 //!
-//! Invariant: an error makes an attribute unknown and is not a fault, so a report never causes a reconnect or a login.
+//! Invariant: an error makes an attribute unknown and is not a fault, so an attribute that the module does not support causes no reconnect or login.
 
 use cryptoki::{
     object::{Attribute, AttributeType, ObjectHandle},

@@ -1,4 +1,4 @@
-//! A logged-in PKCS#11 context with the cluster's keys.
+//! A logged-in PKCS#11 context (the library's state from C_Initialize to C_Finalize) with the cluster's keys.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -23,7 +23,7 @@ pub(crate) struct HsmConnection {
     /// Whether sessions must be closed after each call.
     pub(crate) has_few_sessions: bool,
     pub(crate) keys: Vec<ResolvedSealKey>,
-    /// Held during a [trial](super::trial), which uses the one spare session.
+    /// Held while a key's [encryption method is detected](super::trial), which uses the one session that no worker has.
     pub(crate) trial_lock: Mutex<()>,
 }
 
@@ -37,7 +37,7 @@ pub(crate) enum SessionAccess {
 }
 
 impl HsmConnection {
-    /// Opens a session that closes itself when dropped. Call it only while inside the gate.
+    /// Opens a session that closes itself when dropped. The context must not be finalized meanwhile, so only the connector thread and workers with a permit from the `ModuleCallGate` may call this.
     pub(crate) fn open_session(&self, access: SessionAccess) -> Result<Session, Pkcs11Error> {
         if access == SessionAccess::ReadWrite || self.force_rw {
             self.pkcs11.open_rw_session(self.slot)
@@ -55,6 +55,7 @@ impl HsmConnection {
         }
     }
 
+    /// Takes [`HsmConnection::call_lock`], if there is one.
     pub(crate) fn serialize_calls(&self) -> Option<MutexGuard<'_, ()>> {
         let lock = self.call_lock.as_ref()?;
         Some(lock.lock().unwrap_or_else(PoisonError::into_inner))

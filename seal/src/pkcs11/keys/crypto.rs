@@ -34,10 +34,10 @@ use crate::{
 };
 
 const TAG_BITS: u64 = 128;
-/// Keys the IV generator in place of the seal key, which never leaves the HSM. The random input to an IV is secret enough.
+/// Keys the IV generator in place of the seal key, which never leaves the HSM. It need not be secret: the random input makes an IV unpredictable.
 const IV_LABEL: &[u8] = b"strongroom-hsm-iv/1";
 
-/// Handles of one seal key in the current context, and how it is used.
+/// Handles of one seal key, and how it is used. They are valid until C_Finalize.
 #[derive(Clone, Debug)]
 pub(crate) struct KeyHandles {
     pub(crate) version: u32,
@@ -47,7 +47,7 @@ pub(crate) struct KeyHandles {
     pub(crate) encrypt: ObjectHandle,
     /// The secret key, or the private half.
     pub(crate) decrypt: ObjectHandle,
-    /// Always with CBC, sometimes with OAEP.
+    /// The HMAC key: always present with CBC, optional with OAEP, absent with GCM.
     pub(crate) hmac: Option<ObjectHandle>,
     /// Detected before the first encryption; see [`trial`](super::trial).
     pub(crate) method: OnceLock<EncryptMethod>,

@@ -1,7 +1,8 @@
 //! Finds and identifies the cluster's keys in the HSM.
 //!
 //! Invariants
-//! - A label that matches more than one key is an error. A label match alone is never trusted: the canary decides.
+//! - A label that matches more than one key is an error, unless a configured ID selects one, or the others are recorded as other versions of the seal key.
+//! - A label match alone is never trusted: the key must be *proved*, that is, decrypt the recorded canary.
 
 use std::sync::OnceLock;
 
@@ -28,7 +29,7 @@ const MAX_SEARCH_RESULTS: usize = 64;
 /// When to search the HSM for the keys of a seal configuration.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeySearch {
-    /// Only if that configuration is not pinned yet.
+    /// Only if that configuration is not pinned (already open on the connection) yet.
     UnlessPinned,
     /// Even if it is pinned, because a missing key may have appeared.
     Always,
@@ -144,6 +145,7 @@ pub(crate) fn missing_key(label: &str, hint: &'static str) -> HsmFault {
     })
 }
 
+/// Whether all objects of a seal key were found.
 pub(crate) enum KeyLocation {
     Complete(KeyHandles),
     /// At least one object is missing. `has_hmac` is also true if no HMAC key is needed.
@@ -169,7 +171,7 @@ impl SearchById {
     }
 }
 
-/// Finds the objects of `key` by label. Unless `by_id` restricts the search, the key's ID only decides whether another object is a duplicate. `siblings` are other keys of the cluster that may share the label.
+/// Finds the objects of `key` by label. Unless `by_id` restricts the search, IDs serve only to skip the objects of `siblings`, the cluster's other seal keys, which may share the label.
 pub(crate) fn locate(
     session: &Session,
     key: &SealKey,
@@ -247,7 +249,7 @@ fn select_non_sibling(
     at_most_one(candidates, label)
 }
 
-/// Finds the keys of `config` and proves each by its canary. An inactive key may be missing: an old one may have been destroyed once nothing needed it, and a new one is absent until the operator distributes it.
+/// Finds the keys of `config` and proves each by its canary. An inactive key that is missing or fails its proof is left out: an old one may have been destroyed once nothing needed it, and a new one is absent until the operator distributes it.
 pub(crate) fn resolve_keys(
     conn: &HsmConnection,
     config: &SealConfig,

@@ -1,4 +1,4 @@
-//! Key operations inside a logged-in context: finding, generating, testing and using keys. Every call here may block.
+//! Key operations on a logged-in token: finding, generating, testing and using keys. Every call here may block.
 
 pub(crate) mod attributes;
 pub(crate) mod conn;

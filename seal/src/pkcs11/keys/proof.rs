@@ -1,8 +1,8 @@
-//! Proofs that a handle still refers to the cluster's key, and the health check of a connection.
+//! Proofs that a handle still refers to the cluster's key, and the health check of a connection. A key is proved by decrypting its canary.
 //!
 //! A module may fail over to another device without notifying its caller, so a handle that was proved when connecting can refer to a different key in the next call.
 //!
-//! Invariant: a failed proof is a [`HsmFault::Module`], so the worker retries it in a new session before it abandons the connection.
+//! Invariant: a proof that fails during an encryption or decryption is a [`HsmFault::Module`], not a final error. So the worker checks the canary in a new session, and retries the operation if it decrypts.
 
 use cryptoki::{context::Function, error::Error as Pkcs11Error, session::Session};
 
@@ -82,7 +82,7 @@ impl SealCipher for ProvingCipher<'_> {
     }
 }
 
-/// Checks that the HSM is healthy: the active key decrypts its canary or, before any key is known, a session can be opened.
+/// Checks that the HSM is healthy: the active key decrypts its canary or, before any key is known, the token responds in a new session.
 pub(crate) fn check_connection(conn: &HsmConnection) -> Result<(), HsmFault> {
     check_key(
         conn,
@@ -135,7 +135,7 @@ pub(crate) fn is_failed_decryption(error: &Pkcs11Error) -> bool {
         )
 }
 
-/// Whether `fault`, from finding and proving a key in a new context, comes from an HSM that responds. Anything else is an outage.
+/// Whether `fault`, from finding and proving a key after a fresh C_Initialize, means that the HSM responds but lacks a usable key. Anything else is an outage.
 pub(crate) fn is_failed_proof(fault: &HsmFault) -> bool {
     match fault {
         HsmFault::Final(error) => {

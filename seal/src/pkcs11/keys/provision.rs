@@ -1,11 +1,11 @@
 //! Selects and generates a seal key, at initialization and at rotation.
 //!
-//! In: the configuration, or the intent that the caller has committed. Out: an intent, or an active key with its canary.
+//! In: the configuration, or an *intent*: the record of a chosen key that may not exist yet, which the caller has committed. Out: an intent, or an active key with its canary.
 //!
 //! Invariants
-//! - Generation is idempotent: the label and ID are chosen (and committed by the caller) before the HSM is modified.
+//! - Generation is idempotent: the label and ID are chosen (and committed by the caller) before the HSM is modified. An HMAC key for a fallback mechanism, or a first key that is planned again, has no committed ID; the next attempt finds it by its label.
 //! - Until there is a canary, an object with the label belongs to the intent only if it has the intent's ID.
-//! - An automatically selected mechanism falls back to the next one only if it fails twice on a healthy HSM.
+//! - An automatically selected mechanism is given up for the next one only if it fails twice on a healthy HSM. A fallback is skipped if the token does not offer it, or its HMAC key is missing.
 //! - Keys are never deleted.
 
 use cryptoki::{

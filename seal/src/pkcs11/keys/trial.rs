@@ -1,11 +1,11 @@
-//! Tests what a module actually supports for a key, because its mechanism list can claim more than it implements.
+//! Tests what a module actually supports for a key by trial encryptions, because its mechanism list can claim more than it implements. Unrelated to the server's periodic unseal trial.
 //!
 //! In: a key's handles. Out: the [`EncryptMethod`] that works for it, and whether it qualifies as a seal key.
 //!
 //! Invariants
 //! - Only random values are encrypted here, and no result is stored, so an attempt with an all-zero IV leaks nothing.
 //! - Each attempt has its own session, one at a time: an error may leave a session unusable, and some tokens have few.
-//! - Decryption never depends on a trial, so a key that may no longer encrypt can still unseal.
+//! - Decrypting a stored value needs none of these tests, so a key that may no longer encrypt can still unseal.
 
 use std::sync::PoisonError;
 
@@ -131,6 +131,7 @@ fn fall_back_if_unsupported(
     }
 }
 
+/// Returns `method` if `key` decrypts what it encrypts that way and, with AES-GCM, two encryptions get different IVs.
 fn try_method(
     conn: &HsmConnection,
     key: &KeyHandles,

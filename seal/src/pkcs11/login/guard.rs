@@ -8,10 +8,10 @@
 //!
 //! Invariants
 //! - If the attempt cannot be recorded, no login is tried.
-//! - A rejected PIN is not tried again. A login with an unknown outcome (the process died, or the HSM returned a vendor-specific code) is retried at most once, and only if the token reports no wrong PIN. After that, an operator must [`reset`] the guard.
+//! - A rejected PIN is not tried again until a [`reset`], or a successful login with another PIN. A login with an unknown outcome (the process died, or the HSM returned a vendor-specific code) is retried at most once, and only if the token reports no wrong PIN. After that, an operator must [`reset`] the guard.
 //! - A rejected PIN is not tried under another guard of this node either: the guards share a record for each token (`rejected`).
-//! - Logins that fail for any other reason are retried with increasing backoff, because some modules report a wrong PIN like an outage.
-//! - This process's in-memory state takes precedence over the file, which may have become unwritable. Only a reset overrides it.
+//! - Logins that fail for any other reason are retried with increasing backoff, because some modules report a wrong PIN like an outage. A missing token or session adds no delay.
+//! - The file may have become unwritable, so this process also keeps the outcomes in memory. Other processes can add rejections through the file, but only a reset makes this one discard what it failed to write.
 
 use std::{
     fs, io,
@@ -44,11 +44,11 @@ const MAX_UNKNOWN_OUTCOMES: u8 = 2;
 /// Also the delay before a login checks whether a token without PIN flags is still locked. That delay doubles each time, because the HSM may log every attempt.
 pub(crate) const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(5 * 60);
 const MAX_LOGIN_RETRY_DELAY: Duration = Duration::from_secs(60 * 60);
-/// The delays after consecutive logins that failed without a verdict on the PIN. The last one repeats.
+/// The delays after consecutive logins that failed without showing whether the PIN is right. The last one repeats.
 const BACKOFF_SECONDS: [u64; 6] = [0, 5, 60, 120, 300, 900];
 /// The minimum index into [`BACKOFF_SECONDS`] after an [`HsmLoginOutcome::Suspect`].
 const SUSPECT_BACKOFF_INDEX: usize = 2;
-/// How long a change from another process waits for the lock. A node takes it at every connection attempt, also with a blocked PIN.
+/// How long a reset, or a write to another process's guard, waits for the lock. A node takes that lock at its connection attempts, even if they are then blocked.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of the user PIN, as the token's flags report it.
@@ -97,15 +97,15 @@ enum PinHistory {
 /// Why a login is not allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LoginBlockReason {
-    /// The token must be unlocked.
+    /// The token reports that its user PIN is locked. Its security officer must unlock it.
     Locked,
-    /// Cleared by a successful login with another tool, or by a reset.
+    /// The token has counted a wrong PIN that this guard did not try. Cleared by a successful login with another tool, or by a reset.
     WrongPinElsewhere,
-    /// Cleared only by a successful login with another tool.
+    /// One more wrong PIN would lock the token. Cleared by a successful login with another tool, but not by a reset.
     FinalTry,
-    /// Cleared by a reset.
+    /// Two logins had an unknown outcome, or one did and the token has counted a wrong PIN. Cleared by a reset.
     UnknownOutcome,
-    /// Cleared by configuring another PIN, or by a reset.
+    /// The token has rejected this PIN. Cleared by configuring another PIN, or by a reset.
     PinRejected,
 }
 
@@ -190,7 +190,7 @@ pub fn reset(path: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Checks that the guard at `path`, which belongs to another process, would allow a login.
+/// Checks that a seal's guard at `path`, which belongs to another process, would allow a login. For a managed key that has the seal's token and PIN.
 pub(crate) fn check_other_guard(
     path: &Path,
     token: &str,
@@ -205,7 +205,7 @@ pub(crate) fn check_other_guard(
     check_login_allowed(history, flags).map_err(|reason| guard.blocked_error(reason))
 }
 
-/// If `result` is a PIN rejection, records it in the guard at `path`, which belongs to another process.
+/// If `result` is a PIN rejection, records it in a seal's guard at `path`, which belongs to another process.
 pub(crate) fn record_in_other_guard(
     path: &Path,
     token: &str,
@@ -243,7 +243,7 @@ impl PinGuardFile {
     }
 }
 
-/// The PIN guard of one node.
+/// The PIN guard of one seal, or of one connection for managed keys.
 pub(crate) struct PinGuard {
     path: PathBuf,
     /// The contents that the file has, or would have if the last write had succeeded.
@@ -256,7 +256,7 @@ pub(crate) struct PinGuard {
     blocked_until: Option<(Instant, HsmError)>,
     /// Number of consecutive logins that found the token locked.
     locked_logins: u32,
-    /// Index into [`BACKOFF_SECONDS`] for the next login that fails without a verdict.
+    /// Index into [`BACKOFF_SECONDS`] for the next login that fails without showing whether the PIN is right.
     backoff_index: usize,
     /// The HSM's return code for the last failed login, in parentheses, for messages.
     last_error_code: String,
@@ -470,7 +470,7 @@ impl PinGuard {
         error
     }
 
-    /// Delays the next login after one that failed without a verdict on the PIN.
+    /// Delays the next login after one that failed without showing whether the PIN is right.
     fn back_off(&mut self, error: Pkcs11Error) -> HsmError {
         let seconds = BACKOFF_SECONDS.get(self.backoff_index).copied();
         self.backoff_index = (self.backoff_index + 1).min(BACKOFF_SECONDS.len() - 1);

@@ -1,6 +1,6 @@
 //! The file of a [PIN guard](super::guard), and the lock on its directory.
 //!
-//! The file is JSON, mode 0600: `{format, salt, refused: [tag…], unsettled, retry}`. A rejected PIN is often a typo of the right one, so a tag is Argon2id over token and PIN, truncated to 3 bytes. It shows that a PIN is *probably* the same, but is not an oracle for guessing one. A login in flight leaves no tag, because its PIN is most likely right.
+//! The file is JSON, mode 0600: `{format, salt, refused: [tag…], unsettled, retry}`. A rejected PIN is often a typo of the right one, so only a *tag* is stored: Argon2id over token and PIN, truncated to 3 bytes. It shows that a PIN is *probably* the same. One in 2^24 guesses matches, so a tag does not identify a long PIN; a short one can be found by exhaustive search, which Argon2id only slows down. A login in flight leaves no tag, because its PIN is most likely right.
 
 use std::{
     fs,
@@ -27,6 +27,7 @@ const MAX_FILE_BYTES: u64 = 64 * 1024;
 #[serde(deny_unknown_fields)]
 pub(super) struct PinGuardFile {
     pub(super) format: u32,
+    /// The Argon2id salt, in hex. A reset generates a new one.
     pub(super) salt: String,
     /// The tags of rejected PINs, oldest first.
     pub(super) refused: Vec<String>,

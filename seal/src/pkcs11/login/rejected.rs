@@ -1,6 +1,6 @@
 //! The PINs that a token has rejected, shared by all logins of a node: seals, managed keys and their helper processes.
 //!
-//! Each token has a subdirectory in the data directory. Its files have the format of the [guard](super::guard_file) and hold only tags:
+//! Each token has a subdirectory in the data directory. Its files have the format of the [guard](super::guard_file) and hold only tags (truncated hashes of PINs):
 //!
 //! | File | Holds | Until |
 //! |---|---|---|
@@ -81,7 +81,7 @@ impl<'a> RejectedPins<'a> {
         }
     }
 
-    /// Records a successful login.
+    /// Records a successful login: forgets the PINs that only this seal had tried without success.
     pub(super) fn record_accepted(&self) -> io::Result<()> {
         self.seal_file.as_deref().map_or(Ok(()), remove_durably)
     }

@@ -1,7 +1,7 @@
 //! Opens the session that holds the login.
 //!
 //! Invariants
-//! - The login session stays open as long as its context. C_Logout is never called, because it logs out every session.
+//! - The login session stays open until C_Finalize. C_Logout is never called, because it logs out every session.
 //! - A PIN reaches the module in one place, [`log_in`], and only if the [guard] allows it and the token has not [rejected](RejectedPins) it.
 
 use std::time::Duration;
@@ -64,7 +64,7 @@ pub(crate) fn log_in(
     let rejected = rejected.map_err(|error| guard.lock_error(&error))?;
     let was_rejected = rejected.contains(pin);
     let was_rejected = was_rejected.map_err(|error| guard.lock_error(&error))?;
-    // A new PIN is not rejected here but counted as an attempt below, so that former PINs cannot be guessed.
+    // A new PIN of a managed key is not rejected here but counted as an attempt below, so that a client cannot test for free whether it is a former PIN.
     if was_rejected && client_pin.is_none_or(|client_pin| !client_pin.is_new) {
         return Err(guard.already_rejected(client_pin.is_some()));
     }

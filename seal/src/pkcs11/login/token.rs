@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Every configured selector must match, and only one token may match them, because the PIN must not reach another token.
-//! - A token whose information cannot be read is treated as failing, not as unnamed, because the PIN guard could not recognize it again.
+//! - A token whose information cannot be read is never selected, even by its slot, because the PIN guard identifies a token by its serial number and label.
 
 use std::path::Path;
 

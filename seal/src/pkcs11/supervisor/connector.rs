@@ -1,6 +1,6 @@
 //! The connector: the only thread that establishes and reestablishes the connection to the HSM.
 //!
-//! Recovery has three levels: a worker opens a new session (A); the connector logs in again on the same context (B); the connector calls C_Finalize and C_Initialize and starts over (C), with backoff, until it succeeds. Recovery succeeds only when the canary decrypts, because on a dead device some modules fail only the cryptographic operations.
+//! Recovery has three levels: a worker opens a new session (A); the connector logs in again in the same *context*, the library's state since C_Initialize (B); the connector calls C_Finalize and C_Initialize and starts over (C), with backoff, until it succeeds. Once keys are open, recovery succeeds only when the active key is *proved*, that is, decrypts its canary, because on a dead device some modules fail only the cryptographic operations.
 //!
 //! Invariants
 //! - C_Finalize runs only when no thread is inside the module.
@@ -73,7 +73,7 @@ pub(crate) struct HsmConnector {
     initialized: bool,
     /// The session that holds the context's login.
     login_session: Option<Session>,
-    /// The keys that every new connection must find and prove. `None` until keys are opened.
+    /// The keys that every new connection searches for. It must find and prove the active one. `None` until keys are opened.
     pinned: Option<SealConfig>,
     generation: u64,
     context_id: u64,
@@ -337,7 +337,7 @@ impl HsmConnector {
         })
     }
 
-    /// Proves the pinned keys, if any, and opens the gate to workers.
+    /// Proves the pinned keys, if any, and lets workers use the new connection.
     fn publish(
         &mut self,
         module: &Pkcs11,
@@ -439,10 +439,12 @@ impl HsmConnector {
         Ok(())
     }
 
+    /// Restarts the timer with which the watcher thread detects that a call of the connector hangs.
     fn mark_in_module(&self) {
         self.shared.set_connector_in_module(true);
     }
 
+    /// Executes `commands`. Returns the outcome of the last reconnect, if a command lost the connection.
     fn handle_commands(&mut self, commands: Vec<ConnectorCommand>) -> Option<WaitOutcome> {
         let mut wait_outcome = None;
         for ConnectorCommand::Open {
@@ -574,7 +576,7 @@ impl HsmConnector {
             .set_health(health_for_error(error, Instant::now()));
     }
 
-    /// Queues a probe for an idle or stuck HSM. Busy workers claim the probe themselves.
+    /// Queues a probe (a decryption of the canary) for an idle or stuck HSM. Busy workers run due probes themselves.
     fn probe(&self) {
         let is_idle = self.shared.gate.current().is_some() && self.shared.jobs.is_empty();
         if is_idle && (self.shared.claim_probe() || self.shared.health() == SealHealth::Stuck) {

@@ -47,7 +47,7 @@ pub(crate) struct InProcessModule {
 }
 
 impl InProcessModule {
-    /// Starts the worker, watcher and connector threads. The `pinned` keys must be proved before any call is admitted.
+    /// Starts the worker, watcher and connector threads. `pinned` holds keys that are already open: the active one must decrypt its canary before any call is admitted.
     pub(crate) fn start(
         config: Arc<HsmConfig>,
         pin: SecretString,
@@ -144,7 +144,7 @@ impl InProcessModule {
         }
     }
 
-    /// Makes the next [`InProcessModule::open`] restart the context.
+    /// Makes the next [`InProcessModule::open`] call C_Finalize and C_Initialize first.
     pub(crate) fn mark_stale(&self) {
         self.shared.is_stale.store(true, Ordering::Relaxed);
     }
@@ -261,7 +261,7 @@ impl InProcessModule {
 }
 
 impl InProcessModule {
-    /// Runs `work` on a worker with one of the keys of `config`, which need not be pinned. Every call locates its key and checks the canary again, so the connection's pinned keys are neither used nor changed. No call logs in or restarts the context.
+    /// Runs `work` on a worker with one of the keys of `config`, which need not be pinned. Every call locates its key and checks the canary again, so the connection's pinned keys are neither used nor changed. Unlike [`InProcessModule::open`], it does not reinitialize the module and log in again if a key is missing.
     pub(crate) async fn with_unpinned_key<T, F>(
         &self,
         config: SealConfig,

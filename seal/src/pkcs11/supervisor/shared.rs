@@ -1,7 +1,7 @@
 //! The state shared by workers, connector, watcher and callers: health, the gate, the queue, and the start times of calls in flight.
 //!
 //! Invariants
-//! - Health is the circuit breaker: unless it is `Ok`, calls are rejected immediately. Only the connector closes the breaker (by a canary, never by a user's request), except that a stuck module counts as healthy once it responds again.
+//! - Health is the circuit breaker: calls wait while it is `Connecting`, and are rejected immediately in any other state but `Ok`. Only the connector sets it to `Ok` (after its own check, never because of a user's request), except that a stuck module counts as healthy once it responds again.
 //! - A report about an older connection than the current one changes nothing.
 
 use std::{
@@ -33,7 +33,7 @@ use crate::{
 
 /// If more calls than this hang, the HSM counts as stuck. Each abandoned call holds a thread until it returns.
 const MAX_ABANDONED_WORKERS: usize = 4;
-/// How often the active key is proved, however busy the HSM is. The manual states it.
+/// How often the active key must decrypt its canary (a *probe*), however busy the HSM is. The manual states this interval.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A request to the connector.
@@ -61,11 +61,11 @@ pub(crate) struct ConnectorInbox {
 pub(crate) struct ConnectionFailure {
     /// The generation of the connection that failed.
     pub(crate) generation: u64,
-    /// Whether logging in again on the same context may be enough.
+    /// Whether logging in again, without C_Finalize and C_Initialize, may be enough.
     pub(crate) can_keep_context: bool,
     /// Whether the HSM has dropped the login.
     pub(crate) is_login_lost: bool,
-    /// Whether the HSM has responded, and the key has failed its proof.
+    /// Whether the HSM has responded, and the key has failed to decrypt its canary or its own output.
     pub(crate) failed_proof: bool,
 }
 
@@ -114,11 +114,11 @@ pub(crate) struct SupervisorState {
     workers: Mutex<BTreeMap<u64, HsmWorkerState>>,
     next_worker_id: AtomicU64,
     pub(crate) stopping: AtomicBool,
-    /// A cluster's first key was generated, and has not yet been seen in another context.
+    /// A cluster's first key was generated, and the module has not been reinitialized since to check that the key persists.
     pub(crate) first_key_generated: AtomicBool,
-    /// Another process has seen a key that this context does not show.
+    /// The next `Open` must reinitialize the module: another process has seen a key that this one does not show, or an unseal trial has failed.
     pub(crate) is_stale: AtomicBool,
-    /// A key has failed its proof, and no connection has been installed since.
+    /// The HSM responded with a key that is missing or not the cluster's, and no connection has been installed since.
     pub(crate) failed_proof: AtomicBool,
     /// When the last probe started, or the last connection was installed.
     pub(crate) last_probe: Mutex<Instant>,
@@ -308,7 +308,7 @@ impl SupervisorState {
         }
     }
 
-    /// Abandons workers whose call does not return. Returns the number of replacement workers to start.
+    /// Abandons workers whose call does not return, and sets the health to `Stuck` if the module as a whole hangs. Returns the number of replacement workers to start.
     pub(crate) fn abandon_hung_workers(&self) -> usize {
         let mut workers = lock(&self.workers);
         let mut abandoned = workers

@@ -1,10 +1,10 @@
 //! Worker threads. Each takes jobs from the queue and executes them in its own session.
 //!
 //! Invariants
-//! - A job whose deadline has passed, or whose caller no longer waits, never reaches the HSM. Otherwise a flood of obsolete work would follow an outage.
+//! - A job whose deadline has passed, or whose caller no longer waits, is not started. Otherwise a flood of obsolete work would follow an outage.
 //! - A session that has returned an error is not reused, because some modules keep the failed operation active.
-//! - A blob is reported as damaged only if it fails twice, and the canary of its key decrypts after each failure. Whatever the return code, the cause could also be a different key or a broken HSM.
-//! - A probe that is due runs before queued jobs, so that load cannot delay it.
+//! - If the module fails to decrypt a blob with one of the connection's keys, the blob is reported as damaged only after a retry, and only if the canary of its key still decrypts. Whatever the return code, the cause could also be a different key or a broken HSM.
+//! - A probe (the periodic decryption of the canary) that is due runs before queued jobs, so that load cannot delay it.
 
 use std::{
     io,
@@ -33,7 +33,7 @@ use crate::{
     },
 };
 
-/// For this long after a session's last full proof, its chunks rely only on the proof that their writers share. The manual states it.
+/// How long a worker encrypts chunks for direct seal wrap before it proves the key in its own session again. In between, only the proof after each value's last chunk (`SealBackend::prove_shared`) checks the key. The manual states this interval.
 const SESSION_PROOF_TTL: Duration = Duration::from_secs(1);
 
 /// Starts one more worker.
@@ -73,7 +73,7 @@ struct JobResult {
     is_worker_abandoned: bool,
 }
 
-/// A worker's last full proof of a key that encrypts chunks.
+/// When a worker last proved a key for encrypting chunks, and on which connection.
 #[derive(Clone, Copy)]
 struct SessionProof {
     generation: u64,
@@ -172,7 +172,7 @@ impl HsmWorker {
         job.task.run(conn, self.session(conn)?)
     }
 
-    /// Proves the key in this worker's session. The proof that direct writes share runs in an arbitrary session, and a module may connect each session to a different device.
+    /// Proves the key in this worker's session, unless that was done recently: it must decrypt its canary and its own output. The proof after a value's last chunk runs in an arbitrary session, and a module may connect each session to a different device.
     fn prove_session(&mut self, conn: &HsmConnection, version: u32) -> Result<(), HsmFault> {
         let is_proved = self.last_proof.is_some_and(|proof| {
             (proof.generation, proof.version) == (conn.generation, version)

@@ -3,8 +3,8 @@
 //! Ciphertext format: `length of the IV u8 | IV | ciphertext of (0 | plaintext) | tag 16`. The zero byte is for modules that reject empty input.
 //!
 //! Invariants
-//! - A key is used only if it has the registered fingerprint. No other node could decrypt what a different key with the same label encrypts.
-//! - The HSM's associated data begins with [`DOMAIN`], and clients cannot choose an IV. So even a seal key, under any label, could neither decrypt nor forge a seal's values here.
+//! - A key is used only if it has the registered fingerprint, the SHA-256 of [`CHECK_BLOCK`] encrypted by it. No other node could decrypt what a different key with the same label encrypts.
+//! - The HSM's associated data begins with [`AAD_PREFIX`], and clients cannot choose an IV. So even a seal key, under any label, could neither decrypt nor forge a seal's values here.
 
 use std::sync::OnceLock;
 
@@ -114,7 +114,7 @@ pub(super) fn encrypt_with_proof(
     Ok(sealed)
 }
 
-/// Decrypts with the registered key. A ciphertext is reported as `Rejected` only if the key still has its fingerprint and decrypts a test ciphertext.
+/// Decrypts with the registered key. If the HSM fails to decrypt, the ciphertext is reported as `Rejected` only if the key still has its fingerprint and decrypts a test ciphertext.
 pub(super) fn decrypt_with_proof(
     conn: &HsmConnection,
     session: &Session,

@@ -1,4 +1,4 @@
-//! The part of managed keys that runs inside the module.
+//! The PKCS#11 calls for managed keys, which run in a helper process.
 
 pub(crate) mod aes;
 pub(crate) mod key;
