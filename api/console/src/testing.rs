@@ -48,6 +48,7 @@ impl MockConsoleApi {
             )
     }
 
+    /// Responds with `status`. A canned response that is a number stands for an error status.
     pub(crate) fn with_error(self, method: ApiMethod, path: &str, status: u16) -> Self {
         self.with_response(method, path, status.into())
     }

@@ -113,7 +113,7 @@ impl ApiResponse {
         self.is_ok().then_some(self)
     }
 
-    /// Decodes `data`. A failed request without data gives the default, so check the status first where that matters.
+    /// Decodes `data`. A failed request without data gives the default, so check the status first where that matters. A success without data, such as a 204, is malformed.
     pub(crate) fn parse_data<'a, T: Deserialize<'a> + Default>(
         &'a self,
     ) -> Result<T, MalformedResponse> {

@@ -1,6 +1,8 @@
 //! The server's side of a session: storing it, checking that it is still open, and closing it.
 //!
-//! Invariant: a session counts as open only if the server confirms it. An error never counts as a confirmation, or a thief of the cookie could exhaust a quota to suppress the response.
+//! Invariant: an error from the server never counts as a confirmation that a session is open, or a thief of the cookie could exhaust a quota to suppress the response.
+//!
+//! Two kinds of session have no record on the server, and count as open without a lookup: [`SessionKind::DedicatedToken`], which a logout ends by revoking its token, and, until the feature level allows stored sessions, [`SessionKind::UserSuppliedTokenWithoutMarker`].
 
 use std::time::Duration;
 
@@ -21,7 +23,7 @@ const REVOKE_SESSION_PATH: &str = "sys/internal/ui/session/revoke";
 /// How long a page that works without a leader waits for one to confirm the session.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Stores a new session on the server, if the feature level allows it; else returns it unchanged.
+/// Stores a new session on the server, which assigns its ID. Returns it unchanged if the feature level does not allow that.
 pub(crate) async fn store(
     api: &dyn ConsoleApi,
     mut session: ConsoleSession,
@@ -50,7 +52,7 @@ pub(crate) async fn store(
     Ok(session)
 }
 
-/// Whether the session has not been closed by a logout. With `allow_stale`, this node's local state is enough if no leader responds.
+/// Whether the session has not been closed by a logout. The caller must also check that its token is valid. With `allow_stale`, this node's local state is enough if no leader responds.
 pub(crate) async fn is_open(
     api: &dyn ConsoleApi,
     session: &ConsoleSession,
@@ -99,6 +101,7 @@ async fn check_open(
 pub(crate) async fn close(api: &dyn ConsoleApi, session: &ConsoleSession) -> bool {
     match session.kind {
         SessionKind::OwnToken => false,
+        // Nothing needs closing once the server stores sessions: `check_open` then rejects this kind.
         SessionKind::BorrowedTokenWithoutMarker => api.stores_sessions(),
         SessionKind::BorrowedToken => {
             let token = Some(session.token.as_str());

@@ -1,9 +1,9 @@
 //! The session cookie: the user's token, encrypted so that only nodes of the cluster can read it.
 //!
-//! Cookie: base64url of `salt 16 | nonce 12 | ciphertext | tag 16`. It is encrypted with AES-256-GCM under its own key, which every unsealed node derives from the salt. Plaintext: `expires_at_ms u64 BE | kind u8 | token`.
+//! Cookie: base64url of `salt 16 | nonce 12 | ciphertext | tag 16`. The salt is the session's ID. The cookie is encrypted with AES-256-GCM under its own key, which every unsealed node derives from the salt. Plaintext: `expires_at_ms u64 BE | kind u8 | token`.
 //!
 //! Invariants
-//! - A session ends when it or its token expires, and at logout, for every copy of the cookie ([`lifecycle`](super::lifecycle)). At feature level 1 there is one exception, [`SessionKind::BorrowedTokenWithoutMarker`].
+//! - A session ends when it or its token expires, and at a successful logout, for every copy of the cookie ([`lifecycle`](super::lifecycle)). Until the feature level allows stored sessions there is one exception, [`SessionKind::UserSuppliedTokenWithoutMarker`].
 //! - Scripts cannot read the cookie, and browsers do not send it with another site's form.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, Nonce, RandomizedNonceKey};
@@ -24,14 +24,16 @@ const MAX_COOKIE_LEN: usize = 3_800;
 /// The maximum number of sessions read from one request. A browser sends one cookie for HTTPS and one for HTTP.
 const MAX_SESSIONS: usize = 4;
 
-/// How a session was created, which determines how it is closed. The first three kinds are created only at feature level 1.
+/// How a session was created, which determines how it is closed. The first three kinds are used only until the feature level allows stored sessions ([`ConsoleApi::stores_sessions`]).
+///
+/// A token from a login that cannot revoke itself, such as a batch token, is treated like one that the user supplied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SessionKind {
-    /// The token was issued for this session.
+    /// The token was issued for this session. A logout revokes it.
     OwnToken,
-    /// The token is also used elsewhere. The session is open while a marker exists in the token's cubbyhole.
+    /// The user logged in with a token that may also be used elsewhere. The session is open while its marker, an entry in the token's cubbyhole, exists.
     BorrowedToken,
-    /// The token has no usable cubbyhole, and the console must not revoke it. Copies of the cookie work until they expire.
+    /// The user's token has no usable cubbyhole, and the console must not revoke it. Copies of the cookie work until they expire.
     BorrowedTokenWithoutMarker,
     /// The session is open while the server stores it. The token was issued for it.
     StoredOwnToken,
@@ -46,12 +48,12 @@ pub(crate) struct ConsoleSession {
     pub(crate) kind: SessionKind,
     /// Milliseconds since the Unix epoch.
     pub(crate) expires_at_ms: u64,
-    /// Identifies the session. For a stored session, the server generates it.
+    /// Identifies the session, and is the salt of its cookie's key. For a stored session, the server generates it.
     pub(crate) salt: [u8; 16],
 }
 
 impl ConsoleSession {
-    /// A session with a random salt; `None` if the random number generator fails.
+    /// A session with a random ID; `None` if the random number generator fails.
     pub(crate) fn new(token: &str, kind: SessionKind, expires_at_ms: u64) -> Option<Self> {
         Some(Self {
             token: Zeroizing::new(token.to_owned()),
@@ -61,12 +63,12 @@ impl ConsoleSession {
         })
     }
 
-    /// The ID by which the server knows the session.
+    /// The ID in base64url, as the API and the marker's path have it.
     pub(crate) fn id(&self) -> String {
         BASE64.encode(self.salt)
     }
 
-    /// The path of the marker of a [`SessionKind::BorrowedToken`] session.
+    /// The path of the marker of a [`SessionKind::UserSuppliedToken`] session.
     pub(crate) fn marker_path(&self) -> String {
         format!("cubbyhole/console/{}", self.id())
     }

@@ -1,4 +1,6 @@
-//! The frame, messages and components that all pages share. The class names are those of `assets/style.css`.
+//! The frame, messages and components that all pages share.
+//!
+//! The class names in all pages are those of `assets/style.css`. `sound`, `look` and `act` color a success, a warning and an error; `soft` is secondary text; `unseen` is only for screen readers; `cover` and `covered` mask a secret.
 
 use axum::response::{IntoResponse, Redirect, Response};
 use http::{StatusCode, Uri, header};
@@ -15,7 +17,7 @@ pub(crate) enum NavigationArea {
     Cluster,
 }
 
-/// A page that needs no session.
+/// A page that needs no session. `status_text` is shown in its top bar.
 pub(crate) fn unauthenticated_page(title: &str, status_text: &str, content: &Markup) -> Markup {
     let top_bar = html! {
         a.brand href="/ui/" { (logo()) "Strongroom" }
@@ -117,6 +119,7 @@ pub(crate) fn malformed_response_page() -> Markup {
     message_page("Request failed", MalformedResponse::MESSAGE)
 }
 
+/// The status of the page for a failed API request: the API's, or 502 if that is no error status.
 pub(crate) fn error_status(response: &ApiResponse) -> StatusCode {
     let status = StatusCode::from_u16(response.status).ok();
     status
@@ -170,7 +173,7 @@ pub(crate) fn warnings(body: &serde_json::Value) -> Markup {
     }
 }
 
-/// A secret value that is hidden until the user shows it. The script's button copies it without showing it.
+/// A secret value that is in the page, but hidden until the user shows it. The script's button copies it without showing it.
 pub(crate) fn masked_value(name: &str, value: &str) -> Markup {
     html! {
         div.masked {
@@ -220,7 +223,7 @@ pub(crate) fn inline_code(text: &str) -> Markup {
     }
 }
 
-/// A part of a page that the script keeps up to date.
+/// A part of a page that the script keeps up to date with server-sent events from `/ui/cluster/live`. `name` selects what that renders.
 pub(crate) fn live_region(name: &str, content: &Markup) -> Markup {
     html! {
         p.alert.look hidden data-lost role="status" {

@@ -1,4 +1,4 @@
-//! The tabs of the access area, one of which is a page of `endpoints`.
+//! The tabs of the access area. They are not in `access`, because the API explorer's page of namespaces shows them too.
 
 use maud::Markup;
 

@@ -1,4 +1,10 @@
 //! The handlers of all routes.
+//!
+//! Parameters that several pages have in their links and forms:
+//! - `do`: the action to show or to execute.
+//! - `ask`: shows the confirmation page of an action. `sure`: the user has confirmed it.
+//! - `done`: after a redirect, the action whose success the page reports.
+//! - `to`: the URL to return to after a login.
 
 pub(crate) mod access;
 mod access_tabs;

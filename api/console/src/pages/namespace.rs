@@ -40,7 +40,7 @@ pub(crate) async fn show_selector(QueryParams(query): QueryParams, parts: Parts)
     Ok(render_selector(&*api, &children, query.get("to"), None).into_response())
 }
 
-/// Stores the selection in a cookie. The next page finds out whether the namespace exists.
+/// Stores the selection in a cookie. Whether the namespace exists is checked only by the next page.
 pub(crate) async fn select_namespace(parts: Parts, FormBody(params): FormBody) -> PageResult {
     let path = match params.get("namespace").trim().trim_matches('/') {
         "root" => "",

@@ -1,11 +1,12 @@
 //! Stale forms: which values the user has edited, and which of those someone else has changed since the form was loaded.
 //!
-//! A form carries a digest of each value that it was loaded with. The digests are encrypted, because a value may be a secret that the page
-//! does not show. Callers pass canonical texts, which are equal if the values are; an empty text stands for no value.
+//! A form's *baseline* is a digest of each value that it was loaded with. The digests are encrypted, because a value may be a secret that the page does not show. Task pages carry the loaded values themselves instead, except for secret fields.
+//!
+//! Callers pass *canonical texts*, which are equal if the values are; an empty text stands for no value.
 //!
 //! Invariants
 //! - A form without a readable baseline, such as one of an earlier release, conflicts wherever it differs from what is stored.
-//! - A confirmation covers the stored values that the conflict reported, and no later ones.
+//! - When the user confirms a conflict, that covers the stored values that it reported, and no later ones.
 //! - The check and the write are two requests. Unless the endpoint has check-and-set, a write between them is not detected.
 
 use std::collections::BTreeMap;
@@ -61,7 +62,7 @@ impl FieldDigests {
     }
 }
 
-/// Ignores the differences that passing through a browser causes.
+/// The SHA-256 digest of `text`, with line breaks and NUL normalized as a browser does.
 fn fingerprint(text: &str) -> String {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let text = text.replace('\0', "\u{fffd}");
@@ -88,7 +89,7 @@ pub(crate) fn render_resubmitted_input(form: &FormParams) -> Markup {
     }
 }
 
-/// A value that a form is about to write.
+/// A value that a form is about to write. `submitted` and `current` are canonical texts.
 pub(crate) struct FieldEdit {
     pub(crate) name: String,
     pub(crate) label: String,
@@ -116,6 +117,7 @@ impl From<String> for FormSaveError {
 /// What a submitted form was loaded with.
 pub(crate) struct Baseline {
     loaded: Option<FieldDigests>,
+    /// The newer values that the user has agreed to replace.
     confirmed: Option<FieldDigests>,
 }
 
@@ -127,7 +129,7 @@ impl Baseline {
         }
     }
 
-    /// For a form that carries the loaded texts themselves.
+    /// Replaces the loaded digests, for a form that carries the loaded texts themselves.
     pub(crate) fn loaded_with<'t>(self, texts: impl Iterator<Item = (&'t str, &'t str)>) -> Self {
         let loaded = Some(FieldDigests::from_texts(texts));
         Self { loaded, ..self }

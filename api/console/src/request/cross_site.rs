@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A form is accepted only if the browser says that a console page sent it. The evidence is `Sec-Fetch-Site`, which pages cannot set, or, where that is not sent (plain HTTP, old browsers), an `Origin` that matches the request's host.
-//! - A link on another site leads to a page, never to a secret value: its query parameters are dropped.
+//! - A link on another site leads to a page, never to a secret value: its query parameters are dropped, except at the OpenID Connect URLs. This relies on `Sec-Fetch-Site`: a GET without that header is served as it is.
 //! - No page can be framed, and none runs a script other than the console's.
 //!
 //! Source: W3C Fetch Metadata Request Headers; OWASP, Cross-Site Request Forgery Prevention.

@@ -10,7 +10,7 @@ use crate::client::api::ApiResponse;
 /// The result of the check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Existence {
-    /// A write replaces nothing.
+    /// A write replaces nothing: the entry does not exist, or the user may not update it.
     Absent,
     Present,
     /// The user may overwrite the path, but may neither read nor list it.

@@ -1,4 +1,4 @@
-//! The body of a form, checked against the chosen namespace.
+//! The body of a form, checked against the selected namespace.
 
 use axum::{
     body::Bytes,
@@ -17,6 +17,7 @@ impl<S: Send + Sync> FromRequest<S> for FormBody {
 
     async fn from_request(request: Request, state: &S) -> Result<Self, EarlyResponse> {
         let selected_namespace = namespace::selected_namespace(request.headers()).to_owned();
+        // These forms work the same in every namespace.
         let is_namespaced = !matches!(
             request.uri().path(),
             "/ui/namespace" | "/ui/once" | "/ui/replication" | "/ui/setup" | "/ui/unseal"

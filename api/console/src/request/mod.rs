@@ -1,4 +1,4 @@
-//! What every page gets from a browser's request: its parameters, its namespace and its user.
+//! What pages share: a request's parameters, namespace and user, the user's page frame, and the checks of forms.
 
 pub(crate) mod baseline;
 pub(crate) mod cross_site;

@@ -1,8 +1,8 @@
 //! The namespace that a browser works in. It is selected on a page, stored in a cookie, and added to every API request.
 //!
 //! Invariants
-//! - The selection grants no capability, and only a console form can change it, so a link cannot make a user type a password into another namespace.
-//! - A form is accepted only in the namespace that its page showed, because another tab may have selected a different one since.
+//! - The selection grants no capability, and a link cannot change it, so a link cannot make a user type a password into another namespace.
+//! - A form that depends on the namespace is accepted only in the one that its page showed, because another tab may have selected a different one since.
 
 use std::sync::Arc;
 
@@ -188,7 +188,7 @@ pub(crate) fn namespaced_api(parts: &Parts) -> Result<SharedApi, EarlyResponse> 
     Ok(scope_to_namespace(root_namespace_api(parts)?, parts))
 }
 
-/// The request's API handle in the root namespace, from which a token of any namespace is resolved.
+/// The request's API handle in the root namespace, which also accepts the tokens of other namespaces.
 pub(crate) fn root_namespace_api(parts: &Parts) -> Result<SharedApi, EarlyResponse> {
     parts.extensions.get::<SharedApi>().cloned().ok_or_else(|| {
         let error_page =

@@ -1,6 +1,6 @@
 //! The logged-in user, as looked up before a page is rendered.
 //!
-//! Every page starts with concurrent requests for the user's token, capabilities and visible mounts. The request for mounts needs no capability, so it also shows whether the token is still valid.
+//! Every page that needs a login starts with concurrent requests for the user's token, capabilities and visible mounts, the seal status, the child namespaces, and whether the session is open. The request for mounts needs no capability, so it also shows whether the token is still valid.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +69,7 @@ const BUTTON_PATHS: [&str; 4] = [
     "sys/audit/",
     "sys/wrapping/wrap",
 ];
-/// The mount types that use seal wrap regardless of the mount's `seal_wrap` setting.
+/// Mount types that use seal wrap without the mount's `seal_wrap` setting. It should match `Mount::wants_seal_wrap` in the core.
 const ALWAYS_SEAL_WRAPPED_TYPES: [&str; 6] =
     ["database", "identity", "pki", "ssh", "totp", "transit"];
 
@@ -83,7 +83,7 @@ pub(crate) struct VisibleMount {
     pub(crate) description: String,
     /// Whether it is a KV version 2 mount.
     pub(crate) is_versioned: bool,
-    /// Whether the users' data in the mount is seal-wrapped.
+    /// Whether the mount writes its data with seal wrap.
     pub(crate) is_seal_wrapped: bool,
     /// Whether the seal wrap setting was changed and some values are not converted yet.
     pub(crate) is_rewrapping: bool,
@@ -100,14 +100,15 @@ pub(crate) struct ConsoleUser {
     /// The token's display name; empty if the token may not look itself up.
     pub(crate) display_name: String,
     pub(crate) policies: Vec<String>,
-    /// Milliseconds since the Unix epoch.
+    /// When the session or its token expires, in milliseconds since the Unix epoch.
     pub(crate) expires_at_ms: u64,
     /// The secrets engines that the user may see.
     pub(crate) secrets_engines: Vec<VisibleMount>,
     /// The auth methods that the user may see.
     pub(crate) auth_methods: Vec<VisibleMount>,
+    /// The capabilities at the paths of this file's constants. For other paths, use [`ConsoleUser::capabilities_at`].
     pub(crate) capabilities: PathCapabilities,
-    /// Whether the keys are protected by an HSM, and not by a key in the configuration.
+    /// Whether the seal is a PKCS#11 HSM, and the data cannot be decrypted without it.
     pub(crate) has_hsm: bool,
     /// Whether the user is in a namespace, or can enter one.
     pub(crate) has_namespaces: bool,
@@ -117,7 +118,7 @@ pub(crate) struct ConsoleUser {
 #[derive(Default)]
 pub(crate) struct PathCapabilities(BTreeMap<String, Vec<String>>);
 
-/// The path that stands for any entry of a folder. For the folder itself, the API reports the rule that decides about listing it.
+/// `folder/*`, which stands for any entry of a folder; `None` if `path` is no folder. For the folder itself, the API reports the rule that decides about listing it.
 fn wildcard_child(path: &str) -> Option<String> {
     path.ends_with('/').then(|| format!("{path}*"))
 }
@@ -130,7 +131,7 @@ impl PathCapabilities {
         json!({ "paths": all_paths.collect::<Vec<_>>() })
     }
 
-    /// Whether `capability` is granted at `path`, which must have been in the request.
+    /// Whether `capability` is granted at `path`, which must have been in the request. For a folder, any capability but `list` refers to its entries.
     pub(crate) fn allows(&self, capability: &str, path: &str) -> bool {
         let child_rule = match capability {
             "list" => None,
@@ -338,7 +339,7 @@ impl ConsoleUser {
         calls::send(&*self.api, self.token(), ApiMethod::Patch, path, Some(body)).await
     }
 
-    /// The user's capabilities at `paths`. If the query fails, everything is offered, and the API decides.
+    /// The user's capabilities at `paths`. If the query fails, all count as granted: they only decide what the console offers or tries, and the API checks each request.
     pub(crate) async fn capabilities_at(&self, paths: &[&str]) -> PathCapabilities {
         let response = self
             .post(

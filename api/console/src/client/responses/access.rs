@@ -35,6 +35,7 @@ pub(crate) struct MountInfo {
     #[serde(deserialize_with = "null_as_default")]
     pub(crate) options: BTreeMap<String, String>,
     pub(crate) seal_wrap: bool,
+    /// `converting`, `disabled` (seal wrap is suspended), or empty.
     pub(crate) seal_wrap_state: String,
 }
 
@@ -53,11 +54,13 @@ pub(crate) struct CapabilityExplanations {
     pub(crate) paths: BTreeMap<String, Explanation>,
 }
 
+/// The capabilities at one path, and the policy rules behind them.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Explanation {
     pub(crate) capabilities: Vec<String>,
     pub(crate) decided_by: Vec<ExplainedRule>,
+    /// The rules that also match, but are ignored because they are less specific.
     pub(crate) passed_over: Vec<ExplainedRule>,
 }
 
@@ -75,7 +78,7 @@ pub(crate) struct IdentityList {
     pub(crate) key_info: BTreeMap<String, IdentitySummary>,
 }
 
-/// An entity, which has aliases, or a group, which has members.
+/// An entity, which has `aliases`, or a group, which has `num_member_entities`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct IdentitySummary {

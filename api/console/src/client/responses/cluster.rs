@@ -20,15 +20,17 @@ pub(crate) struct NodesHealth {
     pub(crate) nodes: BTreeMap<String, NodeVitals>,
 }
 
-/// A node's own report. That of an unreachable node has only `error`.
+/// A node's own health report. That of an unreachable node has only `error`. Counts and latencies cover the last minute.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct NodeVitals {
     pub(crate) error: Option<String>,
     pub(crate) name: Option<String>,
     pub(crate) version: Option<String>,
+    /// The start time of the process.
     pub(crate) started: String,
     pub(crate) unsealed: bool,
+    /// Whether the node is the leader.
     pub(crate) leads: bool,
     pub(crate) memory_bytes: Option<u64>,
     pub(crate) requests: Option<u64>,
@@ -43,10 +45,13 @@ pub(crate) struct NodeVitals {
 pub(crate) struct HsmVitals {
     pub(crate) available: bool,
     pub(crate) state: String,
+    /// With several seals, the names of those that are unavailable.
     pub(crate) seals_away: Vec<String>,
     pub(crate) calls: u64,
     pub(crate) failed: u64,
+    /// The median latency.
     pub(crate) call_ms: Option<f64>,
+    /// The 99th percentile.
     pub(crate) slow_call_ms: Option<f64>,
 }
 
@@ -55,7 +60,9 @@ pub(crate) struct HsmVitals {
 pub(crate) struct DiskVitals {
     pub(crate) free_bytes: u64,
     pub(crate) size_bytes: u64,
+    /// The median latency.
     pub(crate) sync_ms: Option<f64>,
+    /// The 99th percentile.
     pub(crate) slow_sync_ms: Option<f64>,
 }
 
@@ -93,12 +100,13 @@ pub(crate) struct AutopilotUpgrade {
 #[serde(default)]
 pub(crate) struct FeatureLevelStatus {
     pub(crate) active: u32,
+    /// The highest level that every node supports.
     pub(crate) possible: u32,
     pub(crate) can_finalize: bool,
     pub(crate) members: Vec<MemberFeatureLevels>,
 }
 
-/// The levels of an unreachable node are 0.
+/// The feature levels that one node supports; 0 if it is unreachable.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct MemberFeatureLevels {

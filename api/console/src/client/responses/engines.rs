@@ -28,7 +28,7 @@ pub(crate) struct KvVersionMetadata {
     pub(crate) destroyed: bool,
 }
 
-/// The list of a folder. Only that of `detailed-metadata` has `key_info`.
+/// The listing of a KV folder. Only that of `detailed-metadata` has `key_info`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct KvList {
@@ -36,7 +36,7 @@ pub(crate) struct KvList {
     pub(crate) key_info: Option<BTreeMap<String, KvListEntry>>,
 }
 
-/// That of a folder has no fields.
+/// An entry of [`KvList::key_info`]. A subfolder's has no fields.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct KvListEntry {

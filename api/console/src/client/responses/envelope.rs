@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::nullable::null_as_default;
 
-/// The body of a response.
+/// The JSON object around a response's `data`. It is unrelated to a seal-wrap envelope.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Envelope<'a> {
@@ -24,7 +24,7 @@ pub(crate) struct WrapInfo<'a> {
     pub(crate) token: &'a str,
 }
 
-/// A login that still needs MFA has no token.
+/// The outcome of a login. One that still needs MFA has no token.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct LoginAuth<'a> {
@@ -45,6 +45,7 @@ pub(crate) struct MfaRequirement<'a> {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct MfaConstraint {
+    /// Any one of these methods satisfies the constraint.
     pub(crate) any: Vec<MfaMethod>,
 }
 

@@ -11,11 +11,13 @@ pub(crate) struct SealStatus {
     pub(crate) r#type: String,
     pub(crate) initialized: Option<bool>,
     pub(crate) sealed: bool,
+    /// The threshold: how many key shares are required.
     pub(crate) t: u32,
     pub(crate) progress: u32,
     pub(crate) version: String,
     pub(crate) migration: bool,
     pub(crate) cluster_name: String,
+    /// Whether the node unseals automatically, so that operators hold recovery keys and not unseal keys.
     pub(crate) recovery_seal: Option<bool>,
     pub(crate) opens_without_hsm: bool,
 }
@@ -55,8 +57,11 @@ pub(crate) struct RewrapStatus {
     pub(crate) seal_keys: Vec<SealKeyStatus>,
     pub(crate) unreadable: Vec<UnreadableValue>,
     pub(crate) barrier_keys: Vec<BarrierKeyInfo>,
+    /// The nodes that still need an older key to unseal.
     pub(crate) nodes_behind: Vec<String>,
+    /// What keeps the rotation from finishing.
     pub(crate) waits_for: Option<String>,
+    /// The time at which the break-glass key was used.
     pub(crate) break_glass_used: Option<String>,
 }
 
@@ -76,8 +81,10 @@ pub(crate) struct SealKeyStatus {
     pub(crate) state: String,
     #[serde(deserialize_with = "null_as_default")]
     pub(crate) version: u32,
+    /// The number of stored values that the key protects; `None` until they are counted.
     pub(crate) values: Option<u64>,
     pub(crate) may_destroy: bool,
+    /// Why the key must be kept.
     pub(crate) reasons: Vec<KeyRetentionReason>,
 }
 
@@ -111,6 +118,7 @@ pub(crate) struct BarrierKeyInfo {
 pub(crate) struct SealReportPage {
     pub(crate) next_cursor: Option<String>,
     pub(crate) findings: Vec<SealReportFinding>,
+    /// The cluster's own critical security parameters, such as its keys.
     pub(crate) parameters: Vec<ProtectionGroup>,
     pub(crate) mounts: Vec<MountReport>,
     pub(crate) keys: Vec<ReportedKey>,
@@ -136,6 +144,7 @@ pub(crate) struct MountReport {
     pub(crate) groups: Vec<ProtectionGroup>,
 }
 
+/// Stored values that have the same layer and keys.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct ProtectionGroup {
@@ -149,7 +158,7 @@ pub(crate) struct ProtectionGroup {
     pub(crate) ok: bool,
 }
 
-/// In a [`ProtectionGroup`], it has only `seal`, `label` and `version`.
+/// A seal key. In a [`ProtectionGroup`], it has only `seal`, `label` and `version`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct ReportedKey {
@@ -163,6 +172,7 @@ pub(crate) struct ReportedKey {
     pub(crate) attributes: KeyAttributes,
 }
 
+/// The key's PKCS#11 attributes, such as `CKA_SENSITIVE`; `None` where the HSM does not report one.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct KeyAttributes {

@@ -98,7 +98,7 @@ fn policy_url(name: &str) -> String {
 struct PolicyDraft<'a> {
     text: &'a str,
     is_new: bool,
-    /// The inputs that detect a concurrent change.
+    /// The inputs that detect a concurrent change ([`baseline`]).
     baseline: Markup,
 }
 
@@ -251,7 +251,7 @@ fn render_editor(text: &str, line: Option<usize>, has_error: bool) -> Markup {
     }
 }
 
-/// Saves, tests, validates or deletes a policy.
+/// Tests (`do=try`), validates (`check`), deletes (`ask`, then `delete`) or saves a policy.
 pub(crate) async fn submit_policy(
     user: ConsoleUser,
     Path(name): Path<String>,
@@ -325,7 +325,7 @@ async fn save_policy(
             return Ok(());
         }
 
-        // A write replaces the whole policy.
+        // A write replaces the whole policy, so this setting must be sent again.
         if current.allow_slashes_in_identity_templates {
             body = json!({ "policy": text, "allow_slashes_in_identity_templates": true });
         }

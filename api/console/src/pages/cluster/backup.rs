@@ -11,7 +11,7 @@ pub(super) const PATH: &str = "sys/storage/raft/backup/status";
 /// An age above this many seconds is highlighted. It is the threshold of the alert `StrongroomBackupBehind`.
 const FAR_BEHIND: u64 = 300;
 
-/// The section for the response from [`PATH`].
+/// Renders the section of the disaster recovery page for the response from [`PATH`].
 pub(super) fn section(status: &ApiResponse, now_ms: u64) -> Markup {
     html! {
         section {
@@ -31,6 +31,7 @@ pub(super) fn section(status: &ApiResponse, now_ms: u64) -> Markup {
     }
 }
 
+/// Renders the state, the age and the times of a configured backup.
 fn facts(status: &ApiResponse, now_ms: u64) -> Markup {
     let word = |name: &str| status.field(name).as_str().unwrap_or_default();
     let errors = status.field("consecutive_errors").as_u64();

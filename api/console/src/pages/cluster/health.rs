@@ -34,7 +34,7 @@ const LEADER_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(super) struct NodeHealthView {
     has_responded: bool,
-    /// The node's own report; empty if it did not respond.
+    /// The node's own health report; empty if it did not respond.
     vitals: NodeVitals,
     /// Why the node did not respond.
     error: String,
@@ -43,7 +43,7 @@ pub(super) struct NodeHealthView {
 }
 
 impl NodeHealthView {
-    /// Whether neither the node nor the leader reports it as running. The user's policies may allow querying only one of them.
+    /// Whether the request for the node's report failed. If the user may not read that report, the leader's autopilot state decides.
     fn is_unreachable(&self) -> bool {
         let request_failed = !self.error.is_empty() && !self.error.ends_with("403");
         !self.has_responded && (request_failed || !self.autopilot_server.healthy)
@@ -53,6 +53,7 @@ impl NodeHealthView {
         self.vitals.leads || self.autopilot_server.status == "leader"
     }
 
+    /// Also true if the autopilot state is not known.
     pub(super) fn is_voter(&self) -> bool {
         self.autopilot_server.status != "non-voter"
     }
@@ -65,7 +66,7 @@ impl NodeHealthView {
             .unwrap_or("–")
     }
 
-    /// The version that the leader uses to move votes during an upgrade.
+    /// The version by which autopilot promotes and demotes nodes during an upgrade.
     fn upgrade_version(&self) -> &str {
         match self.autopilot_server.upgrade_version.as_str() {
             "" => self.version(),
@@ -169,7 +170,7 @@ impl ClusterHealthView {
             .copied()
     }
 
-    /// Whether `node` serves requests, but its auto-unseal would fail. A Shamir seal has none.
+    /// Whether `node` is unsealed, but could not auto-unseal after a restart. False with a Shamir seal, which never auto-unseals.
     fn would_stay_sealed(&self, node: &NodeHealthView) -> bool {
         self.seal_type != "shamir" && node.vitals.unsealed && !node.vitals.hsm.available
     }

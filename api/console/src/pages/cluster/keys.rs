@@ -23,7 +23,7 @@ use crate::{
 
 const TITLE: &str = "HSM and keys";
 const REWRAP_PATH: &str = "sys/sealwrap/rewrap";
-/// The API path, button label and description of each action.
+/// The API path, button label and description of each action. The path is also its value of `do`.
 const KEY_ACTIONS: [(&str, &str, &str); 4] = [
     (
         "sys/rotate",

@@ -20,7 +20,7 @@ fn leases_url(prefix: &str) -> String {
     with_query("/ui/cluster/leases", &[("at", prefix)])
 }
 
-/// `/ui/cluster/leases?at=database/creds/`
+/// `/ui/cluster/leases?at=database/creds/`: the leases below a prefix, or one lease if `at` does not end with a slash.
 pub(crate) async fn list_leases(user: ConsoleUser, QueryParams(query): QueryParams) -> PageResult {
     let prefix = query.get("at").trim_start_matches('/');
     if !prefix.is_empty() && !prefix.ends_with('/') {
@@ -130,7 +130,7 @@ async fn show_lease(user: &ConsoleUser, id: &str) -> PageResult {
     user.render_page("Leases", NavigationArea::Cluster, &content)
 }
 
-/// Revokes the lease or prefix that the form names, after confirmation.
+/// Shows the confirmation page for the lease or prefix in `ask`, or revokes the one in `end`.
 pub(crate) async fn revoke_leases(user: ConsoleUser, FormBody(form): FormBody) -> PageResult {
     if let Some(lease_or_prefix) = form.get_non_empty("ask") {
         let is_prefix = lease_or_prefix.ends_with('/');

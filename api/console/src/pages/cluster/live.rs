@@ -72,6 +72,7 @@ pub(crate) async fn stream_updates(user: ConsoleUser, QueryParams(query): QueryP
 async fn next_event(user: ConsoleUser, region: LiveRegion) -> Option<(String, ConsoleUser)> {
     let user = user.refresh().await?;
     let health = user.get("sys/health").await;
+    // The node is sealed, or is about to stop.
     if health.status == 503 {
         return None;
     }

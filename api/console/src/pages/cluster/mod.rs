@@ -1,4 +1,4 @@
-//! Pages for operators: live status of every node, actions on a node, snapshots.
+//! Pages for operators: health and roles of the nodes, keys, snapshots, audit devices, leases, quotas, upgrades and DR replication.
 
 mod audit;
 mod backup;

@@ -13,6 +13,7 @@ use crate::{
     request::{outcome::PageResult, user::ConsoleUser},
 };
 
+/// The path segment, title and text for an empty table of each type of quota.
 const QUOTA_TYPES: [(&str, &str, &str); 2] = [
     ("rate-limit", "Rate limit", "No rate limit quotas."),
     ("lease-count", "Lease count", "No lease count quotas."),

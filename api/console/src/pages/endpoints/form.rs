@@ -1,7 +1,7 @@
 //! Forms generated from an endpoint's fields.
 //!
 //! Invariants
-//! - A form that creates does not replace an existing entry, unless the user cannot check and says so.
+//! - A form that creates first checks that the name is free ([`existence`](crate::request::existence)). A user who may not check that must confirm the write.
 //! - A form that edits sends the fields that the user changed, unless someone else has changed them too. An endpoint that resets omitted
 //!   fields also gets their current values.
 //! - A form that edits reads the entry back, and names the fields that kept their values.
@@ -79,7 +79,7 @@ pub(crate) fn form_url(mount: &str, pattern: &str, action: &str) -> String {
     )
 }
 
-/// The path that a form addresses, and whether the form needs inputs for its parameters.
+/// The path that a form addresses, and whether the form needs inputs for its parameters. It is the pattern in `at`, or the path of `location` with the suffix in `below`, or that path itself.
 fn resolve_path<'s>(
     location: &ExplorerLocation,
     spec: &'s EngineSpec,
@@ -131,7 +131,7 @@ pub(super) struct FormRejection {
     reason: Markup,
     /// Name and label of the checkbox that overrides the check.
     override_checkbox: Option<(&'static str, &'static str)>,
-    /// Goes inside the form.
+    /// Goes inside the form: after a conflict, the newer values and the checkbox that replaces them.
     details: Markup,
 }
 
@@ -162,6 +162,7 @@ impl From<FormSaveError> for FormRejection {
     }
 }
 
+/// Shows the form of an endpoint: empty, with the stored values, or after a `rejection` with the submitted ones.
 pub(super) async fn show_form(
     user: &ConsoleUser,
     location: &ExplorerLocation,
@@ -407,6 +408,7 @@ struct ExplorerSubmission<'a> {
     path: &'a PathSpec,
     operation: &'a OperationSpec,
     purpose: FormPurpose,
+    /// The API path that the request is sent to.
     target: String,
     params: &'a FormParams,
 }

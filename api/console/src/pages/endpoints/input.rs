@@ -1,4 +1,4 @@
-//! The inputs of a generated form, and the request body built from them. An empty input is not sent.
+//! The inputs of a generated form, and the request body built from them. An empty input is sent only if the user has cleared a stored value.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ const FIELD_PREFIX: &str = "field.";
 const CHECKBOX_PREFIX: &str = "pick.";
 /// Names the fields that had a value when the form was rendered.
 pub(super) const HAD_VALUE_INPUT: &str = "had";
-/// The maximum number of names that a picker offers. Others can be typed.
+/// The maximum number of existing names that an input offers. Others can be typed.
 const MAX_SUGGESTIONS: usize = 200;
 const SUGGESTED_DURATIONS: [&str; 7] = ["30s", "5m", "1h", "24h", "168h", "720h", "8760h"];
 

@@ -1,7 +1,7 @@
 //! The API explorer: a page for every endpoint, generated from each engine's OpenAPI document. `/ui/at/transit/keys/app` is the API's
 //! `transit/keys/app`.
 //!
-//! Invariant: a link reads only names and settings. A request that generates or returns a secret takes a form, even if the API treats it as a read.
+//! Invariant: a link reads only listings, and the paths that [`PathSpec::is_safe_to_read`] takes for settings. Any other read needs a form, because it may generate or return a secret. Secrets among the settings are masked.
 
 pub(crate) mod form;
 mod input;
@@ -60,7 +60,7 @@ pub(crate) struct ExplorerLocation {
 
 impl ExplorerLocation {
     fn resolve(user: &ConsoleUser, path: &str) -> Result<Self, EarlyResponse> {
-        // KV mounts and snapshots have their own pages, which mask values and stream files.
+        // KV mounts and snapshots have their own pages, which reveal values only on request and stream files.
         let is_kv = |kv_mount: &&VisibleMount| {
             is_kv_mount(kv_mount) && format!("{path}/").starts_with(&kv_mount.path)
         };
@@ -409,7 +409,7 @@ fn render_endpoint_row(url: &str, label: &str, summary: &str) -> Markup {
     }
 }
 
-/// Confirms the form that led to this page.
+/// Reports the success of the form that redirected to this page.
 fn render_success_notice(user: &ConsoleUser) -> Markup {
     let is_done = FormParams::from_query(&user.uri).has("done");
     html! { @if is_done { (page::alert(Severity::Success, &html! { "The request succeeded." })) } }

@@ -39,7 +39,7 @@ const BUTTON_LABELS: [(&str, &str); 38] = [
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FormPurpose {
-    /// Rejects an existing name.
+    /// Creates an entry, and rejects an existing name.
     Create,
     /// Starts from the stored values, and checks afterward that they changed.
     Edit,
@@ -47,6 +47,7 @@ pub(super) enum FormPurpose {
     Select,
     Delete,
     Read,
+    /// Runs an action, such as `encrypt` or `rotate`.
     Execute,
 }
 
@@ -189,7 +190,7 @@ pub(super) async fn check_existence(
     existence_from_response(response, is_present)
 }
 
-/// The write goes to another path than the read, so the capabilities at the read's path say nothing about it.
+/// Checks by name alone. Unlike [`existence::check_path`], it infers nothing from capabilities, because the write goes to another path than the read.
 async fn existence_by_name(
     user: &ConsoleUser,
     collection: &str,

@@ -15,6 +15,7 @@ use crate::{
 
 /// The maximum number of cached mount types. There are a few dozen.
 const MAX_CACHED_SPECS: usize = 200;
+/// Separates the items of an [`ExplorerFieldKind::MultilineList`].
 const BLOCK_SEPARATOR: &str = "\n---\n";
 
 /// The endpoints of one mount type.
@@ -387,7 +388,7 @@ impl FieldSpec {
         }
     }
 
-    /// The same text for all ways to type a value; empty for no value.
+    /// The canonical text: the same for all ways to type a value, so that [`baseline`](crate::request::baseline) can compare values. Empty for no value.
     pub(super) fn canonical_text(&self, text: &str) -> String {
         let Some(mut value) = self.kind.parse_value(text) else {
             return text.trim().to_owned();
@@ -452,8 +453,8 @@ impl ExplorerFieldKind {
             return None;
         }
         match self {
-            // The API accepts numbers as strings, and also durations such as `1h`.
             Self::Text | Self::Multiline | Self::Secret => Some(text.into()),
+            // The API accepts numbers as strings, and also durations such as `1h`.
             Self::Number | Self::Duration => Some(text.trim().into()),
             Self::Boolean => Some((text == "true").into()),
             Self::List => {

@@ -66,12 +66,12 @@ impl StoredFormValues {
         Self { response, values }
     }
 
-    /// Some endpoints report a missing entry with 400.
+    /// Whether the entry does not exist. Some endpoints report that with 400.
     pub(super) fn is_absent(&self) -> bool {
         matches!(self.response.status, 400 | 404)
     }
 
-    /// The canonical text of a field.
+    /// The [`FieldSpec::canonical_text`] of a field's stored value.
     pub(super) fn canonical_text(&self, field: &FieldSpec) -> String {
         let value = self.values.get(&field.name);
         field.canonical_text(

@@ -104,7 +104,7 @@ pub(crate) async fn handle_login_response(
     };
     let own_session = new_session(token, SessionKind::OwnToken, api.now_ms() + lifetime_ms)?;
 
-    // A token that a logout could not revoke is treated as a borrowed one.
+    // A token that a logout could not revoke is treated like one that the user supplied.
     let body = json!({ "paths": [REVOKE_SELF_PATH] });
     let capabilities = calls::send(
         api,
@@ -141,7 +141,7 @@ fn new_session(
     }
 }
 
-/// Creates a session for a token that the user already has, and may also use elsewhere.
+/// Creates a session that a logout closes without revoking `token`, which the user may also use elsewhere.
 pub(super) async fn session_for_borrowed_token(
     api: &dyn ConsoleApi,
     token: &str,

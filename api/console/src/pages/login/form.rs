@@ -238,6 +238,7 @@ async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Mark
             kind => method.method_type == kind,
         })
     };
+    // `way` is the type of the auth method, or `factor` after the MFA step.
     let selected_type = match params.get("way") {
         "" | "factor" => LOGIN_METHODS
             .iter()
@@ -266,7 +267,7 @@ async fn render_login_methods(api: &dyn ConsoleApi, params: &FormParams) -> Mark
                                     |custom_path| method.method_type == selected_type
                                         && *custom_path != path,
                                 );
-                            // Expanded, so that a link cannot send a password to another mount unnoticed.
+                            // Expanded if a link sets it, so that the link cannot send a password to another mount unnoticed.
                             details.field open[custom_path.is_some()] {
                                 summary.small { "Custom mount path" }
                                 label for={ (method.method_type) "-path" } { "Mount path" }

@@ -4,7 +4,7 @@
 //! - Provider: applications send browsers to `…/oidc/provider/<name>/authorize`, and get them back with a code.
 //!
 //! Invariants
-//! - Only the browser that started a login can complete it. It has a cookie that no other site can set, and whose salt is the login's nonce.
+//! - Only the browser that started a login can complete it. It has an encrypted cookie, whose salt is the login's `client_nonce`. Over HTTPS, no other site can set that cookie.
 //! - The callback URL is that of Vault's UI, so roles written for Vault work: `<server>/ui/vault/auth/<path>/oidc/callback`.
 
 use axum::{
@@ -220,7 +220,7 @@ pub(crate) async fn handle_callback(
         return Ok(Redirect::temporary("/ui/").into_response());
     }
 
-    // A plain HTTP cookie, which a sibling host can set, never leads to an HTTPS session.
+    // A plain HTTP cookie, which another host of the same domain can set, never leads to an HTTPS session.
     let pending_login = [
         (HTTPS_COOKIE_NAME, "https://"),
         (HTTP_COOKIE_NAME, "http://"),

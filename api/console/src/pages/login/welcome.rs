@@ -1,4 +1,4 @@
-//! Landing page, and login with each auth method.
+//! The handlers of `/ui/` and `/ui/login`: the login request of each auth method.
 
 use axum::{
     extract::Request,
@@ -47,7 +47,7 @@ pub(crate) async fn show_login(QueryParams(query): QueryParams, request: Request
     Ok(render_login_page(&*api, &query, None).await.into_response())
 }
 
-/// Handles the login form of any auth method.
+/// Handles the login form of any auth method. `way` is the method's type, or `factor` for the MFA step.
 pub(crate) async fn log_in(parts: Parts, FormBody(params): FormBody) -> PageResult {
     let root_api = root_namespace_api(&parts)?;
     redirect_on_secondary(&*root_api).await?;

@@ -2,7 +2,8 @@
 //!
 //! Invariants
 //! - The form for keys contains no stored value: a value that is left empty stays unchanged. The JSON form shows all values, and says so.
-//! - A form names the version that it was loaded with, by number and creation time. If another version was written in the meantime, nothing is saved and the input is shown again. Without versions, the form carries a baseline instead: of each key, or of the whole JSON.
+//! - In KV version 2, a form names the version that it was loaded with, by number and creation time, if the user may read that. If another version was written in the meantime, nothing is saved and the input is shown again.
+//! - Without versions, the form carries encrypted digests instead ([`baseline`]): of each value, or of the whole JSON.
 
 use maud::{Markup, html};
 use serde_json::{Map, Value};
@@ -33,7 +34,7 @@ pub(super) struct SecretDraft {
     pub(super) new_entries: Vec<(String, String)>,
     /// The data of a new secret, if it is entered as JSON.
     pub(super) json: Option<String>,
-    /// The version that the form was loaded with; `None` if it is unknown.
+    /// The version that the form was loaded with, for check-and-set; `None` if it is unknown.
     pub(super) cas: Option<u64>,
 }
 

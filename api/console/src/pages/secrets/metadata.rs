@@ -1,6 +1,6 @@
 //! The form for the custom metadata and settings of a KV version 2 secret.
 //!
-//! Invariant: only the settings and metadata keys that the user changed are written, with check-and-set against the read that checked them.
+//! Invariant: a write changes only the settings and metadata keys that the user edited. It uses check-and-set against the read that checked them for conflicts.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +21,7 @@ use crate::{
 
 /// Distinguishes a custom metadata key from a setting.
 const CUSTOM_KEY_PREFIX: &str = "key.";
+/// The API name and the label of each setting.
 const SETTINGS: [(&str, &str); 3] = [
     ("max_versions", "Maximum number of versions"),
     ("delete_version_after", "Delete each version after"),
@@ -57,7 +58,7 @@ impl SecretMetadataForm {
         }
     }
 
-    /// The canonical texts. A metadata value is quoted, because an empty one differs from none.
+    /// Each value as a text that [`baseline`] can compare. A metadata value is quoted, because an empty one differs from none.
     fn canonical_texts(&self) -> BTreeMap<String, String> {
         let settings = [
             self.max_versions.clone(),
@@ -84,7 +85,7 @@ fn prefixed_key(key: &str) -> String {
     format!("{CUSTOM_KEY_PREFIX}{}", strip_line_breaks(key).trim())
 }
 
-/// `?edit=about`.
+/// Shows the form, at `?edit=about`.
 pub(super) async fn show_metadata_form(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,

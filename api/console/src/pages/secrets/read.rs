@@ -86,7 +86,7 @@ impl SecretVersionHistory {
     }
 }
 
-/// The field in which a form or a link has the `created_time` of its version. Numbers start again when a secret's metadata is deleted.
+/// The parameter in which a form or a link has the `created_time` of its version. The number alone is ambiguous: numbers start again at 1 when a secret's metadata is deleted.
 pub(super) const CREATED_TIME_INPUT: &str = "created";
 
 /// The hidden input for [`CREATED_TIME_INPUT`], if the time is known.

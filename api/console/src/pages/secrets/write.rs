@@ -1,4 +1,4 @@
-//! Handlers of the forms, and confirmations of irreversible actions.
+//! The handlers of the forms of a KV secret, and the confirmation pages of sharing and of irreversible actions.
 
 use axum::response::{IntoResponse as _, Redirect};
 use http::HeaderMap;
@@ -26,6 +26,7 @@ use crate::{
 /// The API's error when another version was written in the meantime.
 const CAS_MISMATCH_MESSAGE: &str = "check-and-set parameter did not match the current version";
 
+/// Executes the action in `do`. `more` and `more-new` add an empty row to the edit or create form, `about` saves the metadata, and `remove` deletes the secret with all its versions.
 pub(super) async fn dispatch_action(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -102,7 +103,7 @@ pub(super) async fn dispatch_action(
     Ok(location.redirect_with_notice(notice))
 }
 
-/// Fails if `version` no longer has this `created_time`. A page has that time only if its user may read the metadata.
+/// Fails if `version` no longer has this `created_time`. Checks nothing if that is empty, as it is for a user who may not read the metadata.
 async fn require_same_version(
     user: &ConsoleUser,
     location: &SecretLocation<'_>,
@@ -374,7 +375,7 @@ impl ExpectedSecretVersion {
         }
     }
 
-    /// Fails if the current version is another one. Check-and-set misses that if the secret was deleted and has reached the same number.
+    /// Fails if the secret was deleted, and perhaps created again, since the form was loaded. Check-and-set misses that if the new secret has reached the same version number.
     async fn check_is_current(
         &mut self,
         user: &ConsoleUser,
@@ -384,7 +385,7 @@ impl ExpectedSecretVersion {
             return Ok(());
         }
         match read::read_current_version(user, location).await {
-            // A higher version is left to check-and-set, which recognizes a form that a load balancer sends twice.
+            // A higher version is left to the write's check-and-set: the API may recognize the write as a duplicate, which a load balancer has sent twice.
             Ok(Some((current_version, created_time)))
                 if created_time != self.created_time
                     && self.cas.is_none_or(|cas| current_version <= cas) =>

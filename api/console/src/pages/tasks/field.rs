@@ -15,7 +15,7 @@ use crate::{
 
 /// Prefix of the hidden fields that hold the values with which an edit form was first shown.
 pub(super) const ORIGINAL_VALUE_PREFIX: &str = "original.";
-/// Prefix of the hidden fields that mark a list whose items are checkboxes.
+/// Prefix of the hidden fields that mark a list which was shown as checkboxes.
 pub(super) const CHECKBOX_LIST_PREFIX: &str = "picked.";
 
 /// Value and label of each option of a select.
@@ -52,11 +52,12 @@ pub(super) enum InputKind {
     KeyTypeAndBits(SelectOptions),
     /// One of the names that the server has.
     ServerChoice(ChoiceSource),
+    /// Names of ACL policies, shown as checkboxes if the user may list them.
     Policies,
     Hidden,
 }
 
-/// Where the options of a picker come from.
+/// Where the options of an [`InputKind::ServerChoice`] come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ChoiceSource {
     /// A listing below the mount.

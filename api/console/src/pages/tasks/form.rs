@@ -62,7 +62,7 @@ impl<'a> TaskForm<'a> {
         Self { intro, ..self }
     }
 
-    /// The submitted fields as a request body. Stops with the form itself if nothing was submitted, or something invalid or stale.
+    /// The submitted fields as a request body. The error is the form's page: if nothing was submitted, a value is invalid, or someone else has changed an edited field.
     pub(super) async fn submitted_body(&self) -> Result<Value, EarlyResponse> {
         let Some(form) = &self.task.form else {
             return Err(self.show(None).await);
@@ -97,7 +97,7 @@ impl<'a> TaskForm<'a> {
         Ok(Value::Object(body))
     }
 
-    /// Returns `response` if it is a success. Otherwise stops with the form and the API's error.
+    /// Returns `response` if it is a success. Otherwise the error is the form's page, with the API's message.
     pub(super) async fn require_success(
         &self,
         response: ApiResponse,
@@ -118,7 +118,7 @@ impl<'a> TaskForm<'a> {
             .await
     }
 
-    /// The page. With an `error`, the fields hold what was submitted.
+    /// The form's page, as the response that ends the handler. With an `error`, the fields hold what was submitted, except for secret ones.
     pub(super) async fn show(&self, error: Option<&str>) -> EarlyResponse {
         self.render(error, &html! {}).await
     }

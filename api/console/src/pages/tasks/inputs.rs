@@ -1,4 +1,4 @@
-//! The controls of typed fields, including the pickers whose options come from the server.
+//! The controls of typed fields, including the pickers (selects and checkbox lists) whose options come from the server.
 
 use std::collections::BTreeSet;
 

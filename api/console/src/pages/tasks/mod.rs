@@ -3,9 +3,9 @@
 //! A URL is `/ui/tasks/MOUNT/SECTION/NAME?do=ACTION`. A form is posted to the URL that shows it, so one function serves both.
 //!
 //! Invariants
-//! - A link reads only names, settings and certificates. Whatever changes state or returns a secret takes a form.
+//! - A link reads only names, settings and certificates. Whatever changes state or returns a secret needs a submitted form.
 //! - Creating rejects a name that exists, and editing sends only the fields that the user changed ([`resource`]).
-//! - Secret values in a response are masked, and a rejected form does not repeat those that were typed.
+//! - Secret values in a response are masked, and a rejected form does not repeat what was typed into a secret field.
 
 mod approle;
 mod confirm;

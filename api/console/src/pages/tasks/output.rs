@@ -65,7 +65,7 @@ pub(super) fn render_settings(fields: &[TaskField], data: &Value) -> Markup {
 
 /// A button that saves `text` as a file.
 ///
-/// A private key is not stored, so the form posts it back. A `data:` link would leave it in the browser's download history.
+/// The server does not store an issued private key, so the form posts the text back. A `data:` link would leave it in the browser's download history.
 pub(super) fn render_download_button(
     task: &TaskRequest,
     label: &str,

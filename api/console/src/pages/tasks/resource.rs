@@ -50,7 +50,7 @@ pub(super) struct TaskResource {
     pub(super) fields: fn(&Value) -> Vec<TaskField>,
     /// The fields that the listing shows.
     pub(super) columns: &'static [&'static str],
-    /// A field that is chosen before the others because it determines them, and its options.
+    /// The name and options of a field that determines the other fields, and so is chosen first.
     pub(super) variants: Option<(&'static str, SelectOptions)>,
     pub(super) update_method: ResourceUpdateMethod,
 }
@@ -126,7 +126,7 @@ pub(super) async fn render_buttons(task: &TaskRequest, actions: &[ActionButton])
     }
 }
 
-/// Stops a link to an action that only a form may run.
+/// Redirects a GET request, for an action that only a submitted form may run.
 pub(super) fn require_form(task: &TaskRequest) -> Result<(), EarlyResponse> {
     match task.form {
         Some(_) => Ok(()),
@@ -286,7 +286,7 @@ impl TaskResource {
         task.redirect_with_notice(&response, &task.section_url(&task.section, name), "created")
     }
 
-    /// Fails unless it is certain that no item has this name.
+    /// Fails if an item has this name, or if the user may neither read nor list the items.
     async fn check_name_is_free(&self, task: &TaskRequest, name: &str) -> Result<(), String> {
         let noun = self.noun;
         let response = task.get(&format!("{}/{name}", self.folder)).await;
@@ -387,7 +387,7 @@ fn flattened_data(response: &ApiResponse) -> Value {
     Value::Object(data)
 }
 
-/// Many policies grant `update` but not `patch`. Without it, the stored fields are written back with the changes.
+/// Sends `changes` as a PATCH. Many policies grant `update` but not `patch`: the stored fields are then written back with the changes.
 async fn patch_or_rewrite(
     task: &TaskRequest,
     relative_path: &str,

@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// API requests that one page has in flight at a time.
+/// The maximum number of requests in flight while a page reads the items of a listing.
 pub(super) const MAX_CONCURRENT_REQUESTS: usize = 8;
 
 /// The values of the parameter `done`, and their messages. A URL cannot supply a message of its own.
@@ -113,6 +113,7 @@ pub(super) struct TaskRequest {
     pub(super) engine: TaskEngine,
     /// Ends with a slash. An auth method's begins with `auth/`.
     pub(super) mount: String,
+    /// The tab of the mount, such as `roles`.
     pub(super) section: String,
     /// The item in the section, without a slash; empty for the section itself.
     pub(super) name: String,

@@ -114,7 +114,7 @@ const BASE64_FIELDS: [&str; 3] = ["plaintext", "input", "context"];
 
 /// A cryptographic operation with a key.
 struct TransitTaskOperation {
-    /// The API's folder, and the parameter `do`.
+    /// The first segment of the API path, and the value of `do`.
     name: &'static str,
     label: &'static str,
     is_supported: fn(&TransitKey) -> bool,
@@ -275,7 +275,7 @@ async fn rotate_key(task: &TaskRequest) -> PageResult {
 }
 
 async fn run_operation(task: &TaskRequest, operation: &TransitTaskOperation) -> PageResult {
-    // Also stops at a key that does not exist, which `encrypt` would create.
+    // Also fails for a key that does not exist, which `encrypt` would create.
     let data = KEYS.load(task).await?;
     let key: Option<TransitKey> = data.as_ref().map(parse_value).transpose()?;
     let mut fields = operation.fields.to_vec();

@@ -46,6 +46,7 @@ pub(super) const CLUSTER_ADDRESS: Field = Field {
 };
 
 impl Field {
+    /// Renders the input, filled from the submitted form `given`.
     fn shown(&self, given: &FormParams) -> Markup {
         let (name, hint) = (self.name, format!("{}-hint", self.name));
         let is_token = self.kind == Kind::Token;
@@ -70,7 +71,7 @@ impl Field {
         }
     }
 
-    /// `None` if the field was left empty.
+    /// The field's value in the submitted form `given`; `None` if it was left empty.
     fn value(&self, given: &FormParams) -> Option<Value> {
         let text = given.get_non_empty(self.name)?;
         Some(match self.kind {
@@ -84,7 +85,7 @@ impl Field {
     }
 }
 
-/// An operation.
+/// An operation of DR replication: one API request, and its form.
 pub(super) struct Action {
     /// The value of `do` in links and forms.
     pub(super) name: &'static str,
@@ -105,7 +106,7 @@ impl Action {
         actions.find(|action| action.name == given.get("do"))
     }
 
-    /// A description, with a link to the form on the page at `address`.
+    /// Renders a description, with a link to the form on the page at the URL `address`.
     pub(super) fn offer(&self, address: &str) -> Markup {
         html! {
             div.choice {
@@ -119,7 +120,7 @@ impl Action {
         }
     }
 
-    /// The form, with what was entered and why that was refused. `notice` is shown above the fields.
+    /// Renders the form, filled from `given`, with the error in `refused`. `notice` is shown above the fields.
     pub(super) fn form(
         &self,
         address: &str,

@@ -127,14 +127,17 @@ const DISABLE: Action = Action {
     confirmation: Some("Yes, stop replicating to all secondaries."),
 };
 
+/// The operations offered while replication is disabled.
 const WHILE_DISABLED: &[&Action] = &[&ENABLE_PRIMARY, &PUBLIC_KEY, &ENABLE_SECONDARY];
 const ON_PRIMARY: &[&Action] = &[&ISSUE_TOKEN, &DEMOTE, &DISABLE];
 
+/// The operation that the parameter `do` names.
 fn chosen(given: &FormParams) -> Option<&'static Action> {
     let all = [WHILE_DISABLED, ON_PRIMARY, &[&REVOKE]].concat();
     Action::chosen(&all, given)
 }
 
+/// Whether the user's policies allow `action`.
 fn may(user: &ConsoleUser, action: &Action) -> bool {
     user.capabilities.allows_write(action.path) && user.capabilities.allows("sudo", action.path)
 }
@@ -181,6 +184,7 @@ pub(crate) async fn state(user: &ConsoleUser) -> Result<Markup, EarlyResponse> {
     })
 }
 
+/// Renders the page of one operation. `refused` is the error response of a failed attempt.
 fn form(
     user: &ConsoleUser,
     action: &Action,

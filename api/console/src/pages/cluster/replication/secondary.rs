@@ -23,6 +23,7 @@ use crate::{
     },
 };
 
+/// The status text in the page's top bar.
 const STANDING: &str = "DR secondary";
 
 const OPERATION_TOKEN: Field = Field {
@@ -84,6 +85,7 @@ const UPDATE_PRIMARY: Action = Action {
 
 const ACTIONS: &[&Action] = &[&PROMOTE, &UPDATE_PRIMARY];
 
+/// The page for a failed request for the replication status.
 fn without_status(dr: &ApiResponse) -> Response {
     if replication::is_withheld(dr) {
         let (title, text) = WITHHELD;
@@ -135,6 +137,7 @@ pub(crate) async fn show(QueryParams(query): QueryParams, parts: Parts) -> PageR
     Ok(page::unauthenticated_page(TITLE, STANDING, &content).into_response())
 }
 
+/// Renders the page of one operation. `dr` is the replication status, and `refused` the error response of a failed attempt.
 fn form(
     action: &Action,
     dr: &ApiResponse,

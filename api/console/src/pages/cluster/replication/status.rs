@@ -1,4 +1,6 @@
-//! Renders the response of `sys/replication/dr/status`: a summary with the next step, the peers, and the details.
+//! Renders `dr`, the response of `sys/replication/dr/status`: a summary with the next step, the peers, and the details.
+//!
+//! The states have Vault's names: `merkle-sync` is a full copy, and `stream-wals` is receiving changes. `superseded` means that another cluster has been promoted, and `drained` that this one has every write of its demoted primary.
 
 use maud::{Markup, html};
 use serde_json::Value;
@@ -21,6 +23,7 @@ const HIGH_LAG_MS: u64 = 30_000;
 /// The severity, a heading, and what to do next.
 type Verdict = (Severity, &'static str, &'static str);
 
+/// A string field of the status; empty if there is none.
 fn word<'s>(dr: &'s ApiResponse, name: &str) -> &'s str {
     dr.field(name).as_str().unwrap_or_default()
 }
@@ -38,6 +41,7 @@ fn has_disconnected(peers: &[Value]) -> bool {
     peers.any(|peer| json_str(peer, "connection_status") == "disconnected")
 }
 
+/// Formats a lag that is given in milliseconds.
 fn lag(value: &Value) -> String {
     match number(value) {
         ms @ 0..1_000 => format!("{ms} ms"),
@@ -45,6 +49,7 @@ fn lag(value: &Value) -> String {
     }
 }
 
+/// The summary for a primary.
 fn of_primary(dr: &ApiResponse) -> Verdict {
     if list(dr, "known_secondaries").is_empty() {
         (
@@ -75,6 +80,7 @@ fn of_primary(dr: &ApiResponse) -> Verdict {
     }
 }
 
+/// The summary for a secondary.
 fn of_secondary(dr: &ApiResponse) -> Verdict {
     let has_primary = !list(dr, "primaries").is_empty();
     if !has_primary && dr.field("superseded") == true {

@@ -20,7 +20,7 @@ use crate::{
 
 /// The listing that has the certificates' names and expiry.
 pub(super) const DETAILED_LISTING_PATH: &str = "certs/detailed";
-/// Certificates that one page examines.
+/// The maximum number of certificates that one page loads.
 const BATCH_SIZE: usize = 5_000;
 /// DNS names shown in a row.
 const MAX_SHOWN_NAMES: usize = 3;
@@ -57,7 +57,9 @@ pub(super) struct CertificateInventory {
     pub(super) entries: Vec<CertificateInventoryEntry>,
     /// The serial number after which the next batch begins, if there is one.
     pub(super) next_cursor: Option<String>,
+    /// Whether the mount has certificates outside this batch.
     is_partial: bool,
+    /// False if the user may not list the revoked certificates.
     knows_revocations: bool,
 }
 

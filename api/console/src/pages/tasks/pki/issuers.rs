@@ -1,4 +1,4 @@
-//! The CAs of a mount: their list, the page of one, and the choice of the default.
+//! The CAs of a mount: their list, the page of one, and the choice of the default issuer.
 
 use maud::html;
 use serde_json::json;

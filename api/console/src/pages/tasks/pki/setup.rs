@@ -1,6 +1,6 @@
 //! Guided setup of a CA: a new root, a new intermediate, or an import.
 //!
-//! Generated keys are always `internal`, so no CA key reaches the browser.
+//! Keys are always generated with the type `internal`, so the server never returns a CA's private key.
 
 use maud::{Markup, html};
 use serde_json::{Value, json};
@@ -149,7 +149,7 @@ fn setup_url(task: &TaskRequest, action: &str) -> String {
 pub(super) async fn generate_root(task: &TaskRequest) -> PageResult {
     let root_fields = [VALIDITY.initial("315360000"), RAISE_MAX_TTL, ISSUER_NAME];
     let fields = [&SUBJECT_FIELDS[..], &root_fields, &CONSTRAINTS].concat();
-    // Without a CA, the mount has issued nothing that its limit was chosen for.
+    // A mount without a CA has issued nothing yet, so raising its maximum TTL is selected by default.
     let is_first = issuer_list::list_issuers(task).await?.keys.is_empty();
     let form = TaskForm {
         values: json!({ "raise_max_ttl": is_first }),
@@ -224,6 +224,7 @@ fn render_external_signing(task: &TaskRequest, csr: &str, response: &Value) -> M
     }
 }
 
+/// The form that has another mount sign `csr`. `response` is the body whose warnings are shown.
 fn signing_form<'t>(task: &'t TaskRequest, csr: &str, response: &Value) -> TaskForm<'t> {
     TaskForm {
         intro: html! {
