@@ -1,7 +1,7 @@
 //! Executes membership changes, both those that autopilot plans and those that are requested.
 //!
 //! Invariants
-//! - One change runs at a time, against the membership that it was planned on (enforced by a precondition where one is given).
+//! - openraft runs one change at a time. A change that was planned on a membership has that membership's log ID as its precondition, so it fails if another change came first.
 //! - Only the leader changes the membership. A failed change is planned again from the current state.
 
 use std::{
@@ -32,12 +32,12 @@ use crate::{
     },
 };
 
-/// How often autopilot polls the cluster and changes it. `None` means several times a second, so that a node that is ready does not wait.
+/// How often autopilot polls the cluster and changes it. The defaults are short, so that a node that is ready does not wait.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AutopilotIntervals {
-    /// Time between two polls of the cluster's state.
+    /// Time between two polls of the cluster's state. `None` means two heartbeat intervals.
     pub update: Option<Duration>,
-    /// Minimum time between two changes.
+    /// Minimum time between two changes. `None` means no minimum.
     pub reconcile: Option<Duration>,
 }
 
@@ -92,7 +92,7 @@ pub(crate) async fn run(
     }
 }
 
-/// While this node is the leader, polls the members for damage and reports it to autopilot. Runs until cancelled.
+/// While this node is the leader, polls the members for damaged storage and reports it to autopilot. Runs until cancelled.
 pub(crate) async fn poll_damage(members: MembershipManager) {
     let cluster = &members.cluster;
     loop {
@@ -134,7 +134,7 @@ async fn execute_action(
         .map_err(AutopilotActionError::Membership)
 }
 
-/// Autopilot's own leadership transfer, skipped if the preferred leader is stopping, damaged or short of disk space.
+/// Autopilot's own leadership transfer, skipped if the preferred leader `to` is stopping, damaged or short of disk space. The transfer chooses its target again, so another voter may be elected.
 async fn transfer_to_preferred_leader(
     members: &MembershipManager,
     role: &watch::Receiver<RaftRole>,
@@ -216,7 +216,7 @@ struct MembershipChange {
 fn to_membership_change(action: AutopilotAction) -> MembershipChange {
     let set = |ids: Vec<u64>| ids.into_iter().collect::<BTreeSet<u64>>();
     match action {
-        // An empty change moves openraft from the joint configuration to its second half. A node that loses its vote remains as a learner, since it is no longer known whether it was meant to leave; a replaced one is dropped next.
+        // An empty change moves openraft from the joint configuration to the new set of voters. A node that loses its vote remains as a learner, since it is no longer known whether it was meant to leave; a replaced one is dropped next. `Transfer` never gets here: `execute_action` handles it.
         AutopilotAction::FinishJoint | AutopilotAction::Transfer(_) => MembershipChange {
             change: ChangeMembers::AddVoterIds(BTreeSet::new()),
             former_voters: FormerVoters::KeepAsLearners,
@@ -323,7 +323,7 @@ pub(crate) async fn remove_members(
         let ids = matching_members(&view, &predicate);
         async move {
             if ids.is_empty() {
-                // Already removed, for example by an earlier copy of this request. The caller has checked that the member existed.
+                // Already removed, for example by an earlier copy of this request. For a removal by name, the caller has checked that the member existed.
                 return Ok(());
             }
             view.check_quorum_without(&ids)?;
@@ -362,7 +362,7 @@ pub(crate) async fn set_non_voter(
             let id = id.ok_or_else(|| MembershipError::Unknown(name.to_owned()))?;
             let info = view.info(id).cloned().unwrap_or_default();
             if info.non_voter == non_voter {
-                // Autopilot has finished the joint configuration of this call's own change.
+                // An earlier attempt of this call has set the mark, and autopilot has completed that change.
                 if proposed.load(Ordering::Relaxed) {
                     return Ok(());
                 }
@@ -400,7 +400,7 @@ pub(crate) async fn set_non_voter(
     .await
 }
 
-/// Adds a node as a learner under a new Raft ID. The ID is the index of a blank log entry, so it is never reused.
+/// Adds a node as a learner under a new Raft ID. The ID is the index of a blank log entry that is committed for this purpose, so no other node in this log's history has it.
 pub(crate) async fn add_node(
     members: &MembershipManager,
     info: PeerInfo,

@@ -1,4 +1,6 @@
-//! A member's record in the membership: announcing it, updating it, and leaving the cluster.
+//! A member's record in the membership ([`PeerInfo`]): updating it, and leaving the cluster.
+//!
+//! A node *announces* itself by sending its current record to the leader.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -77,7 +79,7 @@ impl MembershipManager {
         }
     }
 
-    /// Records `info` for member `id`. Leader only. The name never changes, and the recorded `non_voter` is kept: after a node has joined, that is the operator's decision.
+    /// Records the `info` that member `id` has announced. Leader only. A different name is refused, and the recorded `non_voter` is kept: after a node has joined, that is the operator's decision.
     pub(crate) async fn set_info(&self, id: u64, info: PeerInfo) -> Result<(), MembershipError> {
         self.update_peer_info(id, |recorded| {
             if recorded.name != info.name {

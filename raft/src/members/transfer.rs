@@ -3,8 +3,8 @@
 //! In: the requested target. Out: success once another node is the leader, or the reason for the failure.
 //!
 //! Invariants
-//! - While a transfer is pending this node accepts no writes, and openraft never withdraws a transfer. So one that is not accepted is repeated, with the next best node unless a node was named. In the worst case the voters elect a leader after an election timeout.
-//! - A node that reports that it is stopping or damaged is never the target.
+//! - While a transfer is pending this node accepts no writes, and openraft cannot cancel a transfer. So one that is not accepted is repeated, with the next best node unless a node was named. In the worst case the voters elect a leader after an election timeout.
+//! - Each target is first queried for its health, and is skipped if it reports that it is stopping or damaged. One that does not respond to the query is still tried.
 
 use tokio::{sync::watch, time::timeout_at};
 
@@ -29,7 +29,7 @@ pub(crate) async fn transfer(
     requested: &TransferTarget,
     deadline: Instant,
 ) -> Result<(), TransferError> {
-    // The members' responses stop with the first attempt, so all attempts use the health seen before it.
+    // The members' responses to heartbeats stop with the first attempt, so all attempts choose from the view taken before it.
     let view = members.view().ok_or(TransferError::NotLeader)?;
     let own_id = members.cluster.raft_id;
     let mut tried = Vec::new();

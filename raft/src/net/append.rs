@@ -1,11 +1,11 @@
 //! The append stream to one member, dialing side: log entries pipelined over one connection.
 //!
-//! In: openraft's stream of append requests. Out: the responses, in order.
+//! In: openraft's stream of append requests. Out: the responses, in order. One such stream is a *session*; consecutive sessions share a connection.
 //!
 //! Invariants
 //! - Responses are matched to requests by sequence number; those of an abandoned session are skipped.
-//! - At most [`MAX_IN_FLIGHT_REQUESTS`] or [`MAX_IN_FLIGHT_BYTES`] are in flight.
-//! - A conflict at an entry that the member has acknowledged is reported as a failure of that member. Given the conflict, openraft's leader would stop or, in builds without debug assertions, wait for the member forever.
+//! - No further request is sent while [`MAX_IN_FLIGHT_REQUESTS`] or [`MAX_IN_FLIGHT_BYTES`] are in flight.
+//! - A log conflict at an entry that the member has acknowledged in this term means that its disk has lost the entry. It is reported to openraft as an unreachable member: given the conflict, openraft's leader would stop or, in builds without debug assertions, wait for the member forever.
 //! - If requests are in flight and nothing arrives within the response timeout, the connection is closed.
 
 use std::{
@@ -68,11 +68,11 @@ impl AckedIndex {
     }
 }
 
-/// The error for a member that has lost acknowledged entries. Replication to it stops.
+/// The error for a member that has lost acknowledged entries. Replication to it keeps failing.
 pub(crate) const ROLLED_BACK_MESSAGE: &str = "the node lacks entries that it has acknowledged: its \
     disk was rolled back, or loses synced writes; restart it with an empty data directory";
 
-/// The state that outlives a session: the connection and its sequence number.
+/// The state that outlives a session: the connection, and the sequence number of the last request.
 pub(crate) struct AppendChannel {
     acked: Arc<AckedIndex>,
     pub(crate) connection: Option<PeerConnection>,

@@ -22,7 +22,9 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct ClusterHandle {
     pub(crate) raft_id: u64,
+    /// openraft's handle.
     pub(crate) raft_core: OpenraftHandle,
+    /// `None` on a node that runs without a network.
     pub(crate) links: Option<Arc<PeerLinks>>,
     pub(crate) timing: RaftTimeouts,
     pub(crate) log: LogStore,
@@ -95,7 +97,7 @@ impl ClusterHandle {
         self.last_leader_contact().elapsed()
     }
 
-    /// Whether this node is the leader and its quorum responds, or another leader was in contact recently.
+    /// Whether, within [`LEADERLESS_ELECTION_TIMEOUTS`], a leader has contacted this node or, if this node is the leader, its quorum has responded. Startup and this node's own election count as contact.
     pub(crate) fn has_leader(&self) -> bool {
         let max_silence = self.timing.election_max * LEADERLESS_ELECTION_TIMEOUTS;
         let quorum_ack_age = self.metrics(|metrics| {
@@ -112,10 +114,10 @@ impl ClusterHandle {
         quorum_ack_age.unwrap_or_else(|| self.time_since_leader_contact()) < max_silence
     }
 
-    /// The reason that a peer gave for this node's removal from the cluster, if the removal is certain.
+    /// The reason that a peer gave for this node's removal from the cluster, if the removal is certain: a quorum recovery excluded this node, or leaders have reported the removal for two election timeouts while none contacted this node.
     pub(crate) fn removal_reason(&self) -> Option<String> {
         let links = self.links.as_ref()?;
-        // This applies even while there is a leader: former members may have a quorum among themselves, whose writes would be lost.
+        // This applies even while there is a leader: the excluded members may have a quorum among themselves, whose writes would be lost.
         if let Some(reason) = links.dialer.superseded_reason() {
             return Some(reason.clone());
         }
@@ -130,6 +132,7 @@ impl ClusterHandle {
         read(&self.raft_core.metrics().borrow_watched())
     }
 
+    /// Whether this node is the leader by its own knowledge, whether or not its quorum responds.
     pub(crate) fn is_leading(&self) -> bool {
         self.metrics(|metrics| self.is_leader_in(metrics))
     }
@@ -171,7 +174,7 @@ pub(crate) fn known_leader(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> O
         .filter(|leader| *leader != metrics.id || is_leading)
 }
 
-/// Whether a leader's quorum has responded recently. Also true before its first response.
+/// Whether a leader's quorum has responded within two election timeouts. Also true before its first response, and for a sole voter.
 pub(crate) fn is_quorum_responsive(metrics: &OpenraftMetrics, timing: RaftTimeouts) -> bool {
     let is_sole_voter = metrics.membership_config.voter_ids().eq([metrics.id]);
     let has_recent_ack = metrics

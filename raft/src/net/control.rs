@@ -35,9 +35,9 @@ use crate::{
     types::error::{DialError, error_chain},
 };
 
-/// Maximum number of calls to one member that are queued, and that are in flight.
+/// Maximum number of queued calls on one connection, and also of calls in flight.
 const MAX_CALLS: usize = 256;
-/// No more calls are added to a write of this size: responses are not read during a write, and a write has a timeout.
+/// No more calls are added to a write that has reached this size: responses are not read during a write, and a write has a timeout.
 const MAX_WRITE_BYTES: usize = 1 << 20;
 
 /// Why a call got no response. The peer may have executed it, unless the variant says otherwise.
@@ -56,7 +56,7 @@ pub(crate) enum PeerCallError {
 
 type PendingCall = (PeerCall, oneshot::Sender<Result<PeerReply, PeerCallError>>);
 
-/// The connection to one member for one purpose. It is dialed on demand.
+/// The connection to one member for one purpose: control messages, or forwarded commands. It is dialed on demand.
 pub(crate) struct ControlLink {
     id: u64,
     purpose: ConnectionPurpose,
@@ -66,7 +66,7 @@ pub(crate) struct ControlLink {
     closing: CancellationToken,
     role: watch::Receiver<RaftRole>,
     calls: Mutex<Option<mpsc::Sender<PendingCall>>>,
-    /// Whether the last attempt failed, so that a failure is logged once and not ten times a second.
+    /// Whether the last connection attempt failed, so that a failure is logged once and not ten times a second.
     is_down: Arc<Mutex<bool>>,
 }
 
@@ -132,6 +132,7 @@ impl ControlLink {
     }
 }
 
+/// The task that dials and runs one connection of a [`ControlLink`].
 struct ControlConnection {
     id: u64,
     purpose: ConnectionPurpose,
@@ -144,7 +145,7 @@ struct ControlConnection {
 impl ControlConnection {
     async fn run(self, mut calls: mpsc::Receiver<PendingCall>) {
         let opened = match self.purpose {
-            // Only a leader proposes.
+            // Commands are forwarded only to the leader, so dialing stops when the peer is no longer the leader.
             ConnectionPurpose::Propose => {
                 let opening = self.dialer.open(self.id, self.purpose);
                 dial_leader(self.role.clone(), self.id, opening).await

@@ -1,10 +1,10 @@
-//! Keeps nodes of different [epochs](Epoch) apart, so that former members cannot disturb a recovered cluster.
+//! Keeps nodes of different [epochs](Epoch) apart, so that former members cannot disturb a cluster that was recovered from lost quorum with a `peers.json`.
 //!
 //! Raft IDs are not sufficient: former members that have a quorum among themselves assign the same IDs as the recovered cluster.
 //!
 //! Invariants
-//! - A node of an earlier epoch is refused at the handshake, before it can learn a term.
-//! - A running node in a recovered epoch never leaves it, because a later epoch may descend from a fork. Leaving requires a `peers.json`.
+//! - A recovered node refuses a node of any other epoch at the handshake, before Raft exchanges a term with it.
+//! - A running node in a recovered epoch never leaves it, because a later epoch may come from a separate recovery with different data. Leaving requires a `peers.json`.
 //! - A node that was never recovered, such as a joining node, accepts any epoch. Only a cluster that has it as a member dials it.
 
 use crate::types::epoch::Epoch;

@@ -3,8 +3,8 @@
 //! `length` counts all bytes that follow it. Bodies are prost messages ([`super::wire`]), or bytes of a file.
 //!
 //! Invariants
-//! - A frame above [`MAX_FRAME`] is refused from its header alone: a peer cannot make this node allocate more.
-//! - Decoding never reads past one frame, so that a cancelled read loses nothing.
+//! - A frame above [`MAX_FRAME`] is refused from its length field alone: a peer cannot make this node allocate more for one frame.
+//! - Decoding consumes only whole frames, so a cancelled read loses nothing.
 
 use std::io;
 
@@ -19,9 +19,9 @@ const HEADER_BYTES: usize = 12;
 /// The type of a frame's body. The numbers on the wire are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FrameKind {
-    /// First frame of the dialing side.
+    /// First frame of the dialing side: a `Hello`.
     Hello,
-    /// First frame of the accepting side.
+    /// First frame of the accepting side: a `HelloReply`, which may be a refusal.
     Welcome,
     /// Request on an append connection.
     Append,
@@ -70,7 +70,7 @@ impl FrameKind {
     }
 }
 
-/// Marks the first [`FrameKind::Append`] of a new session. The remaining requests of the previous session are discarded.
+/// Marks the first [`FrameKind::Append`] of a new session (see `append.rs`). The remaining requests of the previous session get no response.
 pub(crate) const FLAG_SESSION_START: u8 = 1;
 
 /// One frame.
@@ -78,6 +78,7 @@ pub(crate) const FLAG_SESSION_START: u8 = 1;
 pub(crate) struct Frame {
     pub(crate) kind: FrameKind,
     pub(crate) flags: u8,
+    /// Sequence number that matches a response to its request; 0 in a handshake or a snapshot transfer.
     pub(crate) seq: u64,
     pub(crate) body: Bytes,
 }

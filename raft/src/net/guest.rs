@@ -1,4 +1,4 @@
-//! A protocol on the cluster port for peers that are not members.
+//! A protocol on the cluster port for *guests*: peers that are not members, such as the nodes of a DR secondary.
 //!
 //! Invariant: the ALPN name in the client's hello selects either the members' TLS configuration or the guests', never both. So a guest's
 //! certificate cannot pass for a member's.

@@ -33,9 +33,11 @@ use crate::{
 pub(crate) struct PeerLinks {
     pub(super) raft_id: u64,
     pub(crate) dialer: Arc<Dialer>,
-    /// The last entry that each member has acknowledged, shared by all of openraft's clients for it.
+    /// The last entry that each member has acknowledged. It outlives openraft's clients for that member.
     acked: Mutex<IdMap<Arc<AckedIndex>>>,
+    /// By Raft ID: the links for heartbeats, votes and other small calls.
     control: Mutex<IdMap<Arc<ControlLink>>>,
+    /// By Raft ID: the links for forwarded commands.
     propose: Mutex<IdMap<Arc<ControlLink>>>,
     pub(super) response_timeout: Duration,
     closing: CancellationToken,
@@ -44,7 +46,7 @@ pub(crate) struct PeerLinks {
     /// Why the last snapshot for a member was not sent.
     last_snapshot_errors: Mutex<IdMap<String>>,
     pub(super) counters: Arc<SnapshotCounters>,
-    /// See [`PeerLinks::announced_commit_index`].
+    /// See [`PeerLinks::sent_commit_index`].
     announced_commit_index: AtomicU64,
     role: watch::Receiver<RaftRole>,
 }
@@ -74,7 +76,7 @@ impl PeerLinks {
         }
     }
 
-    /// The highest commit index that this node has sent to another node. No node has applied more than that on this node's authority.
+    /// The highest commit index that this node has sent to another node, in an append, a heartbeat or a snapshot. This node has not caused any other node to apply more than that.
     pub(crate) fn announced_commit_index(&self) -> u64 {
         self.announced_commit_index.load(Ordering::SeqCst)
     }
@@ -109,6 +111,7 @@ impl PeerLinks {
         Arc::clone(lock(&self.acked).entry(id).or_default())
     }
 
+    /// The link for heartbeats, votes and other small calls to member `id`.
     pub(crate) fn control(&self, id: u64) -> Arc<ControlLink> {
         self.link(&self.control, id, ConnectionPurpose::Control)
     }

@@ -1,8 +1,6 @@
 //! The cluster port: length-prefixed frames over mutual TLS 1.3.
 //!
-//! Each pair of nodes has, in each direction, one connection for the append stream, one for control messages, so that a
-//! heartbeat never waits behind log entries, one for commands to propose, and one more while a snapshot is sent. Other
-//! protocols share the port by ALPN name.
+//! Each pair of nodes has, in each direction, up to one connection for each purpose: the append stream; control messages, so that a heartbeat never waits behind log entries; forwarded commands; a leader's snapshot; and a snapshot that repairs a damaged node. Other protocols share the port by ALPN name.
 
 mod append;
 pub(crate) mod cluster;

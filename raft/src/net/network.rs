@@ -127,7 +127,7 @@ impl RaftPeerClient {
             return Err(unexpected_response_error());
         };
         match reply.into_result() {
-            // A heartbeat refers to an acknowledged entry. Openraft must not learn that it is gone; see `append.rs`.
+            // A heartbeat refers to an entry that the member has acknowledged, so a conflict means that the member has lost it. Openraft must not see that conflict; see `append.rs`.
             Ok(Err(StreamAppendError::Conflict(id))) => {
                 tracing::error!(node = self.id, index = id.index, "{ROLLED_BACK_MESSAGE}");
                 Err(unreachable_error(ROLLED_BACK_MESSAGE))
@@ -177,7 +177,7 @@ impl NetStreamAppend<TypeConfig> for RaftPeerClient {
                 match links.dialer.open(self.id, ConnectionPurpose::Append).await {
                     Ok(connection) => channel.set_connection(connection),
                     Err(error) => {
-                        // openraft applies its backoff inside `input`, which is not read until there is a connection.
+                        // openraft applies its backoff inside `input`, which is not read until there is a connection, so wait here.
                         tokio::time::sleep(channel.next_backoff()).await;
                         return Err(unreachable_error(&error_chain(&error)));
                     }

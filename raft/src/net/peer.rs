@@ -1,8 +1,8 @@
 //! Peer identity and dialing: names in certificates, addresses of members, outgoing connections.
 //!
 //! Invariants
-//! - Node N's certificate names `n<N>.<cluster id in hex>.strongroom`. The dialing side requires exactly that name, and the accepting side reads the ID from it. An identity that a peer claims in a message is only compared with it.
-//! - Every step of a connection has a timeout.
+//! - Node N's certificate names `n<N>.<cluster id in hex>.strongroom`. The dialing side requires exactly that name, and the accepting side reads the ID from it. A Raft ID that a peer claims in its hello is not trusted: `server.rs` compares it with the certificate, and a node in a quorum recovery dials that ID before it acts on it.
+//! - Every step of establishing a connection has a timeout.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -153,7 +153,7 @@ pub(crate) struct Dialer {
     removal_notices: Mutex<Option<RemovalNotices>>,
     /// The source of this node's epoch; `None` before Raft runs.
     log: Option<LogStore>,
-    /// See [`Dialer::superseded_reason`].
+    /// See [`Dialer::recovery_exclusion_reason`].
     superseded_reason: OnceLock<String>,
 }
 
@@ -187,7 +187,7 @@ impl Dialer {
         self.log.as_ref()
     }
 
-    /// The message with which a member of the recovered cluster reported that the recovery excluded this node, if one did.
+    /// The message with which a member of a recovered cluster reported that its `peers.json` excluded this node, if one did.
     pub(crate) fn superseded_reason(&self) -> Option<&String> {
         self.superseded_reason.get()
     }
@@ -250,13 +250,13 @@ impl Dialer {
         outcome
     }
 
-    /// Connects to member `id` with mutual TLS.
+    /// Connects to member `id` with mutual TLS, for protocol `alpn`.
     pub(crate) async fn connect(
         &self,
         id: u64,
         alpn: &'static str,
     ) -> Result<PeerStream, DialError> {
-        // While the log awaits its epoch, the directory holds the members from before the recovery.
+        // This node has voted in a recovered epoch but has none of its entries yet, so the directory still holds the members from before the recovery.
         if self.log.as_ref().is_some_and(LogStore::awaits_epoch) {
             return Err(DialError::UnknownMember(id));
         }
@@ -291,7 +291,7 @@ impl Dialer {
         Ok(tls.into())
     }
 
-    /// Connects to member `id` for Raft's own messages.
+    /// Connects to member `id` for this crate's own protocol, and exchanges the hello.
     pub(crate) async fn open(
         &self,
         id: u64,
@@ -309,7 +309,7 @@ impl Dialer {
             return Ok(connection);
         }
 
-        // A removal notice counts only from this node's epoch or a superseding one, not from a former member.
+        // A removal notice counts only from this node's epoch or one with more recoveries, not from a former member.
         match welcome.epoch.map_or(epoch, Epoch) {
             peer_epoch if welcome.removed && peer_epoch == epoch => {
                 self.record_removal(&welcome.refused)

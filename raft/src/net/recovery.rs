@@ -1,9 +1,8 @@
 //! The cluster port before Raft runs, while nodes with a `peers.json` compare their logs.
 //!
-//! An inquiry is a [`Hello`] with `inquiry` set and no purpose. It is always refused, and the refusal carries a [`PeerRecoveryReport`]. Version
-//! 0.1.0 refuses it without one.
+//! An *inquiry* requests another node's [`PeerRecoveryReport`]. It is a [`Hello`] with `inquiry` set and no purpose. The connection is always refused, and the refusal carries the report. Version 0.1.0 refuses it without one.
 //!
-//! Invariant: nothing is read from a peer before TLS has authenticated it as a node of this cluster.
+//! Invariant: no frame is read from a peer before TLS has authenticated it as a node of this cluster.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -167,7 +166,7 @@ impl RecoveryPort<'_> {
         }
     }
 
-    /// Handles one connection. Returns the peer's Raft ID and epoch if it runs Raft and considers this node a member.
+    /// Handles one connection. If the peer runs Raft and has dialed this node as a member, returns the Raft ID and epoch that its hello claims.
     async fn respond(
         &self,
         tcp: TcpStream,

@@ -33,7 +33,7 @@ pub(crate) async fn dial_leader<T>(
     }
 }
 
-/// Raft's timeouts, all derived from one multiplier.
+/// Raft's timeouts, all derived from `performance_multiplier`. As a unit of time, "an election timeout" in this crate means `election_max`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RaftTimeouts {
     pub(crate) heartbeat: Duration,

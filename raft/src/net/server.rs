@@ -3,10 +3,10 @@
 //! In: TCP connections. Out: Raft messages passed to openraft, and their responses; connections of other protocols passed to their handler by ALPN name.
 //!
 //! Invariants
-//! - Nothing is read from a peer before TLS has authenticated it as a node of this cluster. Guests (`guest.rs`) never reach Raft.
-//! - Handshakes, connections and calls in flight are bounded, and each step has a timeout. An unauthenticated client cannot exhaust a resource that a node of the cluster needs (`handshakes.rs`).
-//! - Raft's own messages are accepted from every node of the cluster, even one that this node does not know *yet*: a node that is behind must not refuse a leader that was elected without it. Only a leader with a fresh quorum knows the membership for certain, and it refuses non-members. Streams of other protocols are accepted from known members only.
-//! - Members from before a recovery are refused by every node (`fence.rs`).
+//! - No frame is read from a peer before TLS has authenticated it as a node of this cluster. Guests (`guest.rs`) never reach Raft.
+//! - Handshakes, connections and calls in flight are bounded; a connection of another protocol counts only until its handler has it. Each step of a handshake, and each write of a response, has a timeout. Unauthenticated clients hold nothing but handshake permits, which `handshakes.rs` evicts for newer connections.
+//! - This crate's own protocol is accepted from every node with a certificate of the cluster, even one that this node does not know *yet*: a node that is behind must not refuse a leader that was elected without it. Only a leader that a quorum has confirmed within an election timeout knows the membership for certain, and it refuses non-members. Connections of other protocols are accepted from known members only.
+//! - After a quorum recovery, every recovered node refuses the members that were left out (`fence.rs`). They can still fetch its recovery report (`recovery.rs`).
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -58,7 +58,7 @@ use crate::{
     },
 };
 
-/// Maximum number of authenticated connections.
+/// Maximum number of authenticated connections, and of nodes whose rejection is remembered.
 const MAX_CONNECTIONS: usize = 512;
 /// Maximum number of append requests in flight on one connection.
 const MAX_APPENDS: usize = 64;
@@ -104,6 +104,7 @@ pub(crate) struct ClusterPortServer<H> {
     pub(crate) directory: Arc<PeerDirectory>,
     pub(crate) tls: Arc<rustls::ServerConfig>,
     pub(crate) guests: SharedGuestProtocol,
+    /// The handlers of other protocols, by ALPN name.
     pub(crate) stream_handlers: HashMap<&'static str, mpsc::Sender<IncomingStream>>,
     /// Timeout of each step of a handshake, and of sending a response.
     pub(crate) step_timeout: Duration,
@@ -205,7 +206,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
             return Ok(());
         };
 
-        // This must precede the welcome: after it the peer may reconnect, and this connection must not cancel that newer one.
+        // This must precede the reply to the hello: after it the peer may reconnect, and this connection must not cancel that newer one.
         let replaced = self.replace_connection(from, purpose);
         let serving = async {
             // Inside `serving`, so that a failure reaches `connection_ended`: the replaced connection no longer reports its own end.
@@ -237,6 +238,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         token
     }
 
+    /// Passes a connection of another protocol to its handler.
     async fn dispatch_stream(&self, from: u64, alpn: &[u8], stream: PeerStream) -> io::Result<()> {
         if !self.is_member(from) {
             tracing::warn!(
@@ -262,7 +264,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         .map_err(|_| io::Error::other(PeerError::NoHandler(alpn.escape_ascii().to_string())))
     }
 
-    /// Reads and checks the hello. Returns `None` if the connection was refused and the peer has been told why.
+    /// Reads and checks the hello. Returns `None` if the connection was refused and the peer has been told why, or if the hello only requested this node's recovery report.
     async fn read_hello(
         &self,
         connection: &mut PeerConnection,
@@ -327,7 +329,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         self.directory.contains(from) && !self.cluster.log.awaits_epoch()
     }
 
-    /// Tells the peer that its hello was accepted.
+    /// Tells the peer that its hello was accepted. Since the peer is evidently up, a leader retries replication to it at once.
     async fn send_welcome(&self, connection: &mut PeerConnection, from: u64) -> io::Result<()> {
         send(
             connection,
@@ -338,7 +340,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
         Ok(())
     }
 
-    /// Whether `from` is certainly not a member. Only a leader with a fresh quorum can know that.
+    /// Whether `from` is certainly not a member. Only a leader that a quorum has recently confirmed can know that.
     fn is_known_removed(&self, from: u64) -> bool {
         !self.directory.contains(from) && self.cluster.is_leading_with_quorum()
     }
@@ -505,7 +507,7 @@ impl<H: ClusterPortHandler> ClusterPortServer<H> {
             AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
             AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
             AppendEntriesResponse::Conflict => match prev {
-                // A heartbeat refers to an entry that this node has acknowledged to the same leader, so that entry was lost.
+                // A heartbeat refers to an entry that this node has acknowledged to the same leader, so this node's disk has lost that entry. That is fatal to this node.
                 Some(prev) => {
                     self.cluster.log.mark_rolled_back(prev.index);
                     Err(StreamAppendError::Conflict(prev))
@@ -604,6 +606,7 @@ impl AppendServerSession {
     }
 }
 
+/// Passes an append frame to the current session, or to a new one if the frame starts one.
 fn submit_append(
     cluster: &ClusterHandle,
     session: &mut Option<AppendServerSession>,

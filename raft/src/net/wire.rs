@@ -1,8 +1,10 @@
 //! Messages between nodes.
 //!
+//! A *vote* is openraft's: a term and the Raft ID of the candidate voted for, which is also how it identifies a leader. A `bool` in a variant is only a placeholder that protobuf requires, and its value is ignored.
+//!
 //! Invariants
-//! - A message that lacks a required field is an error that closes the connection.
-//! - A `Hello` offers [`PROTOCOL`]. Anything that is added within one protocol version must be safe to ignore.
+//! - A message that lacks a required field is an error. It closes an append connection, and fails the call on a control connection.
+//! - A `Hello` with another version than [`PROTOCOL`] is refused. Anything that is added within one protocol version must be safe to ignore.
 
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, TransferLeaderError, TransferLeaderRequest,
@@ -69,10 +71,13 @@ pub(crate) struct Hello {
     pub(crate) protocol: u32,
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) cluster_id: Vec<u8>,
+    /// The sender's Raft ID.
     #[prost(uint64, tag = "3")]
     pub(crate) from: u64,
+    /// The Raft ID of the node that the sender means to reach.
     #[prost(uint64, tag = "4")]
     pub(crate) to: u64,
+    /// A [`ConnectionPurpose`].
     #[prost(uint32, tag = "5")]
     pub(crate) purpose: u32,
     /// The [`Epoch`](crate::types::epoch::Epoch) of the sender's vote. Absent in an inquiry, and from version 0.1.0.
@@ -106,7 +111,7 @@ pub(crate) struct HelloReply {
 /// A node's report to a peer that has a `peers.json`.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct PeerRecoveryReport {
-    /// Digest of the members in the node's own file or, if it is running, in its membership.
+    /// Digest of the members in the node's own `peers.json` or, if it is running, in its membership.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) members: Vec<u8>,
     /// The [`Epoch`](crate::types::epoch::Epoch) of the node's vote.
@@ -117,8 +122,10 @@ pub(crate) struct PeerRecoveryReport {
     pub(crate) is_running: bool,
     #[prost(bool, tag = "4")]
     pub(crate) has_leader: bool,
+    /// The last entry of the node's log.
     #[prost(message, optional, tag = "5")]
     pub(crate) last: Option<LogIdProto>,
+    /// The last entry that the node knows to be committed. A running node omits it.
     #[prost(message, optional, tag = "6")]
     pub(crate) committed: Option<LogIdProto>,
     /// The node's state awaits a repair.
@@ -129,10 +136,12 @@ pub(crate) struct PeerRecoveryReport {
     pub(crate) lacks_committed: bool,
 }
 
+/// Raft's AppendEntries request. A heartbeat is one without entries.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct AppendCall {
     #[prost(message, optional, tag = "1")]
     vote: Option<VoteProto>,
+    /// The entry that precedes `entries`.
     #[prost(message, optional, tag = "2")]
     prev: Option<LogIdProto>,
     #[prost(message, optional, tag = "3")]
@@ -192,11 +201,13 @@ enum AppendOutcome {
     /// The request had no entries and no previous entry.
     #[prost(bool, tag = "2")]
     MatchedNothing(bool),
+    /// The node's log does not contain this entry, the request's `prev`.
     #[prost(message, tag = "3")]
     Conflict(LogIdProto),
+    /// The node has voted for a newer candidate than the sender.
     #[prost(message, tag = "4")]
     HigherVote(VoteProto),
-    /// The node cannot process the request; the connection is closed.
+    /// The node cannot process the request; the leader closes the connection.
     #[prost(string, tag = "5")]
     Failed(String),
 }
@@ -254,12 +265,14 @@ pub(crate) struct PeerCallMessage {
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub(crate) enum PeerCall {
+    /// A heartbeat. Log entries use the append connection.
     #[prost(message, tag = "1")]
     Append(AppendCall),
     #[prost(message, tag = "2")]
     Vote(VoteCall),
     #[prost(message, tag = "3")]
     PreVote(VoteCall),
+    /// The leader starts a leadership transfer.
     #[prost(message, tag = "4")]
     Transfer(TransferCall),
     /// Requests the index to wait for before a linearizable read. Carries the caller's vote, or an empty one if it has none.
@@ -271,10 +284,10 @@ pub(crate) enum PeerCall {
     /// Asks the leader to remove the caller from the cluster.
     #[prost(bool, tag = "7")]
     Leave(bool),
-    /// An operator chose the called node as the leader, although nodes of a newer version exist.
+    /// "Chosen by an operator": tells the called node that an operator named it as the next leader although nodes of a newer version exist, so that its autopilot does not transfer leadership to one of them at once.
     #[prost(bool, tag = "8")]
     Chosen(bool),
-    /// Queries the vote that the node has currently saved. This is not an election request.
+    /// A vote query: requests the node's current ("standing") vote, with which a leader confirms its leadership for a read. It is not an election request, and changes nothing.
     #[prost(bool, tag = "9")]
     Standing(bool),
     /// Queries the node's health.
@@ -283,8 +296,10 @@ pub(crate) enum PeerCall {
     /// Forwards a command for the leader to propose.
     #[prost(message, tag = "11")]
     Propose(ProposeCall),
+    /// Starts an integrity check (`integrity/`).
     #[prost(message, tag = "12")]
     StartCheck(StartCheckCall),
+    /// Polls an integrity check, or ends it.
     #[prost(message, tag = "13")]
     PollCheck(PollCheckCall),
 }
@@ -306,24 +321,26 @@ pub(crate) enum PeerReply {
     Transfer(TransferReply),
     #[prost(uint64, tag = "4")]
     ReadIndex(u64),
+    /// The record in a [`PeerCall::Announce`] is now in the membership.
     #[prost(bool, tag = "5")]
     Announced(bool),
-    /// The call needs the leader, and this node is not the leader or has no quorum. The call had no effect.
+    /// The call needs the leader, and this node is not the leader or has no quorum.
     #[prost(bool, tag = "6")]
     NotLeader(bool),
-    /// The call was not executed; a human-readable reason.
+    /// The call failed; a human-readable reason. A membership change that failed for lack of a quorum may still take effect.
     #[prost(string, tag = "7")]
     Failed(String),
     /// The call succeeded and has no result.
     #[prost(bool, tag = "8")]
     Done(bool),
-    /// The node's current vote.
+    /// The node's current vote, in response to [`PeerCall::Standing`].
     #[prost(message, tag = "9")]
     Standing(VoteProto),
     #[prost(message, tag = "10")]
     Health(HealthReply),
     #[prost(message, tag = "11")]
     Proposed(ProposeReply),
+    /// The state of an integrity check.
     #[prost(message, tag = "12")]
     Check(CheckReply),
 }
@@ -331,22 +348,25 @@ pub(crate) enum PeerReply {
 /// A node's report of its own health.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct HealthReply {
-    /// The node's level of free disk space; see `FreeSpace`.
+    /// The node's `FreeSpace` on disk: 0 is sufficient, 1 low, 2 critical.
     #[prost(uint32, tag = "1")]
     pub(crate) room: u32,
     /// Median duration of a log sync in microseconds; 0 if unknown.
     #[prost(uint64, tag = "2")]
     pub(crate) sync_us: u64,
-    /// Age of the log sync in flight in microseconds; 0 if there is none.
+    /// How long the log sync in flight has been running, in microseconds; 0 if there is none.
     #[prost(uint64, tag = "3")]
     pub(crate) running_us: u64,
+    /// The node is about to shut down.
     #[prost(bool, tag = "4")]
     pub(crate) stopping: bool,
-    /// The feature levels that the node supports, and the one on record in its data directory. Absent means 1.
+    /// The lowest feature level that the node supports. In this field and the next two, 0 (absent) means 1.
     #[prost(uint32, tag = "5")]
     pub(crate) min_level: u32,
+    /// The highest feature level that the node supports.
     #[prost(uint32, tag = "6")]
     pub(crate) max_level: u32,
+    /// The feature level recorded in the node's data directory.
     #[prost(uint32, tag = "7")]
     pub(crate) recorded_level: u32,
     /// The node has found damage in its data, and has not repaired it yet.
@@ -354,22 +374,24 @@ pub(crate) struct HealthReply {
     pub(crate) damaged: bool,
 }
 
-/// Asks a node to compute the digest of its state after a command that is yet to be proposed.
+/// Starts an integrity check: the node computes the digest of its state as of a command that is yet to be proposed, so that all nodes use the same log index.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct StartCheckCall {
-    /// That command's request ID.
+    /// The ID of the check, which is also that command's request ID.
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) round: Vec<u8>,
     /// Also verify all checksums.
     #[prost(bool, tag = "2")]
     pub(crate) scrub: bool,
+    /// Limit the rate of disk reads.
     #[prost(bool, tag = "3")]
     pub(crate) throttled: bool,
 }
 
-/// Requests the result of a [`StartCheckCall`].
+/// Requests the result of a [`StartIntegrityCheckCall`].
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct PollCheckCall {
+    /// The ID of the check: [`StartIntegrityCheckCall::round`].
     #[prost(bytes = "vec", tag = "1")]
     pub(crate) round: Vec<u8>,
     /// Log index of the command; 0 if it was not committed.
@@ -380,6 +402,7 @@ pub(crate) struct PollCheckCall {
     pub(crate) verdict: Option<CheckVerdict>,
 }
 
+/// The result of comparing all members' digests.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct CheckVerdict {
     /// The digest that a majority of voters reported; empty if there is none.
@@ -393,7 +416,7 @@ pub(crate) struct CheckVerdict {
     pub(crate) undecided: bool,
 }
 
-/// Response to a [`PollCheckCall`]. Empty until the check is done.
+/// Response to a [`PollIntegrityCheckCall`]. Empty until the check is done.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct CheckReply {
     #[prost(bool, tag = "1")]
@@ -406,7 +429,7 @@ pub(crate) struct CheckReply {
     pub(crate) digest: Vec<u8>,
     #[prost(uint64, tag = "4")]
     pub(crate) scrubbed_bytes: u64,
-    /// The node's damage, if it has any.
+    /// A description of the node's damage; empty if it has none.
     #[prost(string, tag = "5")]
     pub(crate) damage: String,
     /// The damage is a divergence that an earlier check found.
@@ -417,6 +440,7 @@ pub(crate) struct CheckReply {
     pub(crate) error: String,
 }
 
+/// A command that a follower forwards to the leader.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ProposeCall {
     /// An encoded command.
@@ -432,7 +456,7 @@ pub(crate) struct ProposeCall {
 pub(crate) struct ProposeReply {
     #[prost(oneof = "ProposeOutcome", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub(crate) outcome: Option<ProposeOutcome>,
-    /// The command repeats a request; see [`crate::Applied::first_answer`].
+    /// Set if the command repeats a request: the stored response of the first copy. See [`crate::Applied::first_answer`].
     #[prost(bytes = "bytes", optional, tag = "11")]
     pub(crate) first_answer: Option<bytes::Bytes>,
 }
@@ -442,6 +466,7 @@ pub(crate) enum ProposeOutcome {
     /// Log index of the command that took effect.
     #[prost(uint64, tag = "1")]
     Applied(u64),
+    /// The command is committed, but a precondition did not hold, so it changed nothing.
     #[prost(message, tag = "2")]
     CheckFailed(FailedCheck),
     /// Nothing was written: look up the current leader and retry there.
@@ -470,20 +495,26 @@ pub(crate) enum ProposeOutcome {
     Expired(u64),
 }
 
+/// A command's failed precondition (`Op::Check`); unrelated to integrity checks.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct FailedCheck {
+    /// Log index of the command.
     #[prost(uint64, tag = "1")]
     pub(crate) index: u64,
+    /// Position of the precondition in the command's operations.
     #[prost(uint32, tag = "2")]
     pub(crate) op: u32,
 }
 
+/// Raft's RequestVote request, or a pre-vote.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct VoteCall {
     #[prost(message, optional, tag = "1")]
     vote: Option<VoteProto>,
+    /// The last entry of the candidate's log.
     #[prost(message, optional, tag = "2")]
     last: Option<LogIdProto>,
+    /// The election results from a leadership transfer.
     #[prost(bool, tag = "3")]
     transfer: bool,
 }
@@ -516,6 +547,7 @@ pub(crate) struct VoteReply {
     vote: Option<VoteProto>,
     #[prost(bool, tag = "2")]
     granted: bool,
+    /// The last entry of the voter's log.
     #[prost(message, optional, tag = "3")]
     last: Option<LogIdProto>,
 }
@@ -542,6 +574,7 @@ impl TryFrom<VoteReply> for VoteResponse<TypeConfig> {
     }
 }
 
+/// A leadership transfer from the leader with vote `from`, whose log ends with `last`, to the node with Raft ID `to`.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct TransferCall {
     #[prost(message, optional, tag = "1")]

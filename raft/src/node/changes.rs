@@ -1,4 +1,4 @@
-//! The public interface of the change stream, which `disk/state/stream.rs` reads.
+//! The public interface of the change stream: the effects of committed commands, for continuous backup and DR replication. `disk/state/change_stream.rs` reads them from the log.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -14,7 +14,7 @@ impl Raft {
     /// Returns the applied changes after log index `after`: about `max_bytes` of log at most, but at least one entry. `through == after` if there is no entry. The batch stops before a restore or a quorum recovery. Works on any node.
     ///
     /// # Errors
-    /// `Forked` if the next entry is such a fork. After that and `Unavailable`, a consumer starts again from a checkpoint.
+    /// `Forked` if the next entry is a restore or a quorum recovery. After that and `Unavailable`, a consumer starts again from a [`Checkpoint`](crate::Checkpoint), a consistent view of the whole state.
     pub async fn changes(
         &self,
         after: u64,
@@ -28,18 +28,18 @@ impl Raft {
         self.0.state.changes(&cluster.log, after, max_bytes).await
     }
 
-    /// Retains this node's log after that index, within the limit for lagging members and while the disk has space; `None` releases the hold. There is only one hold, and it does not survive a restart.
+    /// Keeps the log entries after index `after` from being purged on this node, within the limit for lagging members and while the disk has space; `None` releases this hold. There is only one hold, and it does not survive a restart.
     pub fn hold_changes(&self, after: Option<u64>) {
         let after = after.unwrap_or(NO_HOLD);
         self.0.change_stream_hold.store(after, Ordering::Relaxed);
     }
 
-    /// Lets consumers outside the cluster connect to this node's cluster port; `None` stops that. Open connections stay open.
+    /// Lets peers that are not members, such as a DR secondary, connect to this node's cluster port with `protocol`; `None` stops that. Open connections stay open.
     pub fn set_guest_protocol(&self, protocol: Option<GuestProtocol>) {
         self.0.guest_protocol.store(protocol.map(Arc::new));
     }
 
-    /// Stamps the commands that this node proposes, including forwarded ones, with this clock's time; `None` stops that. Version 0.1.0 cannot apply such commands, so the feature level must allow them.
+    /// Stamps the commands that this node proposes or forwards with this clock's time, in milliseconds since the Unix epoch; `None` stops that. A command that arrives with a time keeps it. Version 0.1.0 cannot apply such commands, so the feature level must allow them.
     pub fn set_command_clock(&self, clock: Option<fn() -> u64>) {
         self.0.writes.set_clock(clock);
     }

@@ -1,4 +1,4 @@
-//! The public interface of `integrity/`.
+//! The public interface of `integrity/`. A *scrub* reads all of a node's data to verify its checksums.
 
 use std::time::Instant;
 

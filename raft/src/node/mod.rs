@@ -5,7 +5,9 @@
 //! Invariants
 //! - A proposal's outcome is one of: nothing written, committed, unknown, fatal.
 //! - A read index never comes from local knowledge alone, unless this node is the only voter.
-//! - Every wait ends at the caller's deadline, except reads of the state, which wait for the disk until they are dropped.
+//! - Proposals, read indexes and waits for an index end at the caller's deadline, and membership changes after five election timeouts. Reads of the state have no deadline: they wait for the disk until they are dropped.
+//!
+//! A method whose name ends in `_at` reads at a restore count: it fails if a restore has replaced the data that the caller expects.
 
 mod call_handler;
 mod changes;
@@ -159,6 +161,7 @@ struct RaftInner {
     state: Arc<RaftState>,
     reads: LocalStateReader,
     options: RaftOptions,
+    /// `None` on a node that runs without a network.
     dialer: Option<Arc<Dialer>>,
     role: watch::Receiver<RaftRole>,
     leader_since_ms: Arc<AtomicU64>,
@@ -221,7 +224,7 @@ impl Raft {
         self.0.writes.propose(command, deadline.into()).await
     }
 
-    /// As [`Raft::propose`], but up to the largest entry that any node accepts. For the server's own work, which a low [`RaftOptions::max_entry_size`] must not block.
+    /// As [`Raft::propose`], but up to the largest entry that any node accepts, 4 MiB. For the server's own work, which a low [`RaftOptions::max_entry_size`] must not block.
     ///
     /// # Errors
     /// As [`Raft::propose`].
@@ -234,16 +237,16 @@ impl Raft {
         writes.propose_maintenance(command, deadline.into()).await
     }
 
-    /// The size in bytes of the largest command that [`Raft::propose`] accepts.
+    /// The size in bytes of the largest command that [`Raft::propose`] accepts. Steps of a restore may be larger.
     #[must_use]
     pub fn max_entry_size(&self) -> usize {
         self.0.options.max_entry_size
     }
 
-    /// As [`Raft::propose`], on any node: a follower forwards the command to the leader.
+    /// As [`Raft::propose`], on any node: a follower forwards the command to the leader, subject to the `max_entry_size` of both.
     ///
     /// # Errors
-    /// As [`Raft::propose`].
+    /// As [`Raft::propose`]. `NotLeader` if no leader is known or reachable, or this node is the leader but not yet [ready](RaftRole::is_ready_leader).
     pub async fn propose_anywhere(
         &self,
         command: Command,
@@ -261,7 +264,7 @@ impl Raft {
     /// `NoQuorum` when no leader confirmed one before `deadline`.
     pub async fn read_index(&self, deadline: Instant) -> Result<u64, ReadError> {
         loop {
-            // Probes have their own timeout. A timer per read costs as much as the read's share of a probe, so one is set only near the deadline.
+            // Each probe (the quorum check or request to the leader that a batch of reads shares) has its own timeout. A timer per read costs as much as the read's share of a probe, so one is set only near the deadline.
             let max_probe_time = self.0.cluster.timing.election_max * 3;
             let result = if deadline.saturating_duration_since(now()) > max_probe_time {
                 Ok(self.0.read_index.get().await)
@@ -310,7 +313,7 @@ impl Raft {
     /// Returns once this node has applied `index`.
     ///
     /// # Errors
-    /// `NoQuorum` if it has not by `deadline`.
+    /// `NoQuorum` if it has not by `deadline`, or the node shuts down.
     pub async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<(), ReadError> {
         if self.0.state.applied() >= index {
             return Ok(());
@@ -374,7 +377,7 @@ impl Raft {
         self.0.reads.mod_index(key).await
     }
 
-    /// As [`RaftState::outcome`], without blocking the caller's thread on the disk. A request that a ready leader does not know has not been applied, and will not be unless it was proposed on that node.
+    /// As [`RaftState::outcome`], without blocking the caller's thread on the disk. If a ready leader has no outcome for a request of the last 900,000 log entries, the request has not been applied, and will not be unless it was proposed on that leader.
     ///
     /// # Errors
     /// Those of [`RaftState::outcome`].
@@ -471,7 +474,7 @@ impl Raft {
         }
     }
 
-    /// Whether this node knows that it is falling behind: its disk hangs or is too full to accept log entries, or it is a damaged follower.
+    /// Whether this node knows that it is falling behind: its disk hangs or is too full to accept log entries, or it is a follower with damaged storage.
     #[must_use]
     pub fn is_falling_behind(&self) -> bool {
         let health = self.0.members.vitals.health();
@@ -486,7 +489,7 @@ impl Raft {
         self.0.role.clone()
     }
 
-    /// Adds a node as a learner, and returns its Raft ID, which was never used before. The leader promotes it when it has caught up, unless it is a non-voter; a voter with the same name is removed in the same change.
+    /// Adds a node as a learner, and returns its Raft ID, which no other node in the log's history has had. Autopilot promotes it when it has caught up and its rules allow that, unless it is a non-voter; a voter with the same name is removed in the same change.
     ///
     /// # Errors
     /// `NotLeader` unless this node is the leader. `InProgress` and `NoQuorum` may be retried.
@@ -500,7 +503,7 @@ impl Raft {
     /// Records this node's addresses and version in the membership, if they have changed. Works on any node.
     ///
     /// # Errors
-    /// `NotLeader` and `NoQuorum` may be retried. `Refused` is final, and has the reason.
+    /// `NotLeader` and `NoQuorum` may be retried. `Refused` has the leader's reason, which may be temporary, such as a lost quorum.
     pub async fn announce(&self, info: PeerInfo) -> Result<(), MembershipError> {
         let timeout = self.0.cluster.timing.election_max * 5;
         tokio::time::timeout(timeout, self.0.members.announce(info))
@@ -579,7 +582,7 @@ impl Raft {
         self.with_membership_timeout(removing).await
     }
 
-    /// Makes the named node a non-voter, or lets it vote again, in which case it is promoted as soon as it has caught up. Leader only.
+    /// Makes the named node a non-voter, or lets it vote again, in which case autopilot promotes it like any other learner. Leader only.
     ///
     /// # Errors
     /// `Unknown` if no member has the name; `Refused` if there is nothing to change; `Quorum` if the remaining voters would have no quorum; `IsLeader`.
@@ -591,7 +594,7 @@ impl Raft {
     /// Asks the leader to remove this node. Fails while this node is the leader.
     ///
     /// # Errors
-    /// `Refused` if the remaining voters would have no quorum. `NotLeader` and `NoQuorum` may be retried.
+    /// `Refused`, with the leader's reason, if the remaining voters would have no quorum or the leader could not commit the change. `NotLeader` and `NoQuorum` may be retried.
     pub async fn leave(&self) -> Result<(), MembershipError> {
         self.with_membership_timeout(self.0.members.leave()).await
     }
@@ -616,7 +619,7 @@ impl Raft {
         }
     }
 
-    /// Resolves, with the reason, when this node cannot continue: a sync failed, a log entry to apply is damaged, openraft has stopped, or a task has panicked. The process should then exit. [`Raft::shutdown`] never causes it to resolve.
+    /// Resolves, with the reason, when this node cannot continue: a sync failed, its disk has lost acknowledged entries, a log entry to apply is damaged, openraft has stopped, or a task has panicked. The process should then exit. [`Raft::shutdown`] never causes it to resolve.
     pub async fn wait_for_fatal_error(&self) -> String {
         let mut metrics = self.0.cluster.raft_core.metrics();
         let mut log = self.0.cluster.log.progress();
@@ -656,8 +659,7 @@ impl Raft {
         }
     }
 
-    /// Announces [`Raft::shutdown`]: from now on this node neither accepts a leadership transfer nor, a heartbeat later,
-    /// campaigns. It still votes and replicates; a leader stays one until [`Raft::transfer_leader`]. Cannot be undone.
+    /// Prepares for [`Raft::shutdown`]: from now on this node accepts no leadership transfer and, a heartbeat later, starts no election. It still votes and replicates; a leader stays one until [`Raft::transfer_leader`]. Cannot be undone.
     pub fn prepare_to_stop(&self) {
         self.0.members.vitals.set_stopping();
     }
@@ -691,7 +693,7 @@ impl Raft {
     }
 }
 
-/// Waits a bounded time for all tracked tasks to exit.
+/// Waits up to five seconds for all tracked tasks to exit.
 async fn wait_for_tasks(tracker: &TaskTracker, description: &str) {
     tracker.close();
     let result = tokio::time::timeout(Duration::from_secs(5), tracker.wait()).await;

@@ -22,7 +22,7 @@ use crate::{
     types::PeerInfo,
 };
 
-/// Follows openraft's metrics: keeps the directory and the role up to date.
+/// Follows openraft's metrics (its published state), and keeps the directory of members and the role up to date.
 pub(super) struct RoleTracker {
     pub(super) cluster: ClusterHandle,
     pub(super) state: Arc<RaftState>,

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A failed start closes the stores, so that they can be opened again.
-//! - Nothing is accepted from peers before the membership is known.
+//! - No connection is accepted before the stored membership has been loaded into the directory of members.
 
 use std::{
     collections::HashMap,
@@ -94,7 +94,7 @@ fn openraft_config(
         election_timeout_min: ms(timing.election_min),
         election_timeout_max: ms(timing.election_max),
         enable_pre_vote: Some(true),
-        // At least a lease plus an election timeout: a leader that is cut off from its quorum must step down.
+        // At least openraft's leader lease plus an election timeout: a leader that is cut off from its quorum must step down.
         quorum_loss_probe_interval: Some(ms(timing.election_max * 2)),
         // A leader that restarts quickly must be elected again: it may have forgotten what it had committed.
         enable_leader_restore: Some(false),

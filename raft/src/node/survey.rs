@@ -1,7 +1,6 @@
 //! Queries every member for its current availability and the feature levels that it supports.
 //!
-//! The membership's record of a node is not used for this: it is stale after a rollback, and an older leader drops the fields that
-//! it does not know.
+//! The membership's record of a node is not used for this: it is stale after a downgrade, and a leader of an older version drops the fields that it does not know.
 
 use std::ops::RangeInclusive;
 
@@ -10,7 +9,7 @@ use futures_util::future::join_all;
 use super::{Raft, RaftMemberStatus};
 use crate::health::{fetch_health, vitals::ReportedHealth};
 
-/// A member's own response.
+/// A member's response to [`Raft::survey`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberReport {
     /// The feature levels that the member's build supports.
@@ -46,12 +45,12 @@ impl Raft {
         join_all(members.iter().map(|member| query(member.raft_id))).await
     }
 
-    /// Sets the level that this node reports as recorded; see [`record_feature_level`](crate::record_feature_level).
+    /// Sets the feature level that this node reports as recorded in its data directory; see [`record_feature_level`](crate::record_feature_level).
     pub fn set_recorded_level(&self, level: u32) {
         self.0.members.vitals.set_recorded_level(level);
     }
 
-    /// The level last given to [`Raft::set_recorded_level`]; 1 before that.
+    /// The feature level last given to [`Raft::set_recorded_level`]; 1 before that.
     #[must_use]
     pub fn recorded_level(&self) -> u32 {
         self.0.members.vitals.health().recorded_level.max(1)

@@ -28,8 +28,7 @@ pub fn point(name: &str) {
 #[cfg(not(debug_assertions))]
 pub fn point(_name: &str) {}
 
-/// Whether `STRONGROOM_DISABLE_SAFEGUARD` names this safeguard, so that a test can show that it detects the resulting data loss.
-/// Always `false` without debug assertions.
+/// Whether `STRONGROOM_DISABLE_SAFEGUARD` names this safety check, so that a test can turn the check off and show that the test detects the resulting data loss. Always `false` without debug assertions.
 #[must_use]
 pub fn is_safeguard_disabled(name: &str) -> bool {
     cfg!(debug_assertions)

@@ -26,11 +26,11 @@ pub(crate) struct RaftInstruments {
     pub(crate) forwarded_command: Histogram,
     /// Forwarded commands whose outcome did not arrive.
     pub(crate) forwarded_command_failed: Counter,
-    /// Probes of this node's own quorum.
+    /// Read index probes (see `reads/batcher.rs`) in which this node, as the leader, queries its quorum.
     pub(crate) quorum_probe: ReadIndexInstruments,
-    /// Read index requests to the leader.
+    /// Read index probes in which this node queries the leader.
     pub(crate) leader_probe: ReadIndexInstruments,
-    /// Proposals refused because too much is in flight.
+    /// Proposals refused because too much is in flight or not yet applied. Their label is `unapplied`.
     pub(crate) rejected_busy: Counter,
     /// Proposals refused because the disk is full.
     pub(crate) rejected_disk_full: Counter,
@@ -75,6 +75,7 @@ pub(crate) fn count_as_f64(number: usize) -> f64 {
 impl RaftInstruments {
     fn register() -> Self {
         describe();
+        // The label `asks` names whom a probe queries, and `why` the reason for a refusal.
         let probe = |target: &'static str| ReadIndexInstruments {
             duration: histogram!("strongroom.read_index_seconds", "asks" => target),
             readers: histogram!("strongroom.read_index_readers", "asks" => target),

@@ -35,7 +35,7 @@ pub(crate) fn spawn_file_io<T: Send + 'static>(
     spawn_blocking(move || Handle::current().block_on(work))
 }
 
-/// Marks a task that calls openraft. Only the simulation seeds it; here it is returned unchanged.
+/// Wraps a task that calls openraft. The simulation gives it a seed for openraft's random numbers; here it is returned unchanged.
 pub(crate) fn seeded<F: Future>(task: F) -> F {
     task
 }

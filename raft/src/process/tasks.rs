@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A panic in a critical task is a fatal error that names the task. A node that continued without watching its disk, tracking its role or accepting peers would only appear healthy.
-//! - All tasks are cancelled when the node shuts down, and shutdown waits for them.
+//! - All tasks spawned here are cancelled when the node shuts down, and shutdown waits up to five seconds for them.
 
 use std::panic::AssertUnwindSafe;
 
@@ -17,6 +17,7 @@ use super::runtime::seeded;
 #[derive(Clone, Default)]
 pub(crate) struct TaskSupervisor {
     pub(crate) tracker: TaskTracker,
+    /// Cancelled when the node shuts down.
     pub(crate) closing: CancellationToken,
     failure: watch::Sender<Option<String>>,
 }

@@ -2,12 +2,14 @@
 //!
 //! In: a waiting reader, on this node or on a follower. Out: a log index that covers every write acknowledged, and every state read, before the reader arrived; or nothing, in which case openraft finds one with a round of heartbeats to all members.
 //!
+//! A node's *vote* is the pair of a term and the Raft ID of the candidate that it voted for, or of the leader that it follows. Votes are ordered by term first.
+//!
 //! Why this is correct: a node's vote never decreases. A newer leader that was elected before the reader arrived got the votes of a quorum. One of those voters is also in the quorum that is queried here after the reader arrived, so its vote would be higher. (The two quorums share a voter even if the membership has just changed: each change waits until the previous one is committed, and openraft's metrics, from which the voters are read, are at most one change behind.) Hence only this leader and its predecessors have acknowledged or applied anything.
 //!
 //! Invariants
-//! - A vote is read from the log, where it is saved before any node learns of it; never from the metrics, which lag behind.
+//! - A vote is read from the log store, which records it before any other node learns of it; never from the metrics, which lag behind.
 //! - Only a leader elected in this process counts: one that has restarted may have forgotten what it had committed.
-//! - The index covers everything that any client can have seen: on this node, an entry from just before it becomes readable; on other nodes, every commit index that this node has announced. The leader's own first entry is applied, and with it all entries of its predecessors.
+//! - The index covers everything that any client can have seen: on this node, every entry from the moment before its changes become readable; on other nodes, every commit index that this node has sent. The leader's own first entry is applied, and with it all entries of its predecessors.
 //!
 //! Source: Ongaro's dissertation §6.4; instead of exchanging a heartbeat, the leader queries a voter directly for its vote.
 
@@ -65,7 +67,7 @@ struct LeadershipClaim {
 }
 
 impl LeadershipClaim {
-    /// Returns a claim if openraft reports this node as leader under `vote` and it has applied an entry of that term. Clients may have seen everything up to `visible_index`.
+    /// Returns a claim if `leading_as`, the vote under which openraft reports this node as the leader, is `vote`, and this node has applied an entry of that term. Clients may have seen everything up to `visible_index`.
     fn new(
         vote: LeaderId,
         leading_as: Option<LeaderId>,
@@ -85,6 +87,7 @@ impl LeadershipClaim {
         })
     }
 
+    /// Whether the nodes that have `confirmed` the vote are a majority of every set of voters.
     fn is_proven_by(&self, confirmed: &BTreeSet<u64>) -> bool {
         #[cfg(feature = "simulation")]
         if crate::simulated::Bug::ReadWithoutQuorum.is_planted() {

@@ -1,9 +1,9 @@
 //! Reads of this node's state for async callers: disk reads run on other threads.
 //!
 //! Invariants
-//! - A cached row is read at once, on the caller's thread. A caller's thread never waits for the disk, or iterates over an unbounded number of keys.
-//! - A hung disk blocks at most the threads of the [`DiskReadPool`].
-//! - Walks, which may take seconds, leave most of these threads to other reads.
+//! - A cached value is read at once, on the caller's thread. A caller's thread never waits for the disk, or iterates over an unbounded number of keys.
+//! - With a hung disk, these reads block at most the threads of the [`DiskReadPool`].
+//! - Walks (iterations over all keys under a prefix), which may take seconds, leave most of these threads to other reads.
 
 use std::{io, ops::ControlFlow, sync::Arc};
 
@@ -16,7 +16,7 @@ use crate::{
     types::{command::Applied, error::StateError},
 };
 
-/// A quarter of the pool's readers.
+/// A quarter of the pool's workers.
 const MAX_CONCURRENT_WALKS: usize = 8;
 
 /// Reads the state from its cache, or from the disk on a thread pool.

@@ -1,4 +1,4 @@
-//! Linearizable reads: first an index that covers every earlier write, then the rows.
+//! Linearizable reads: first a read index, a log index that covers every earlier write; then a read of the local state once it has applied that index.
 
 pub(crate) mod batcher;
 pub(crate) mod confirm;
@@ -28,9 +28,9 @@ use crate::{
 pub(crate) struct ReadIndex {
     cluster: ClusterHandle,
     confirmer: LeadershipConfirmer,
-    /// Probes this node's own quorum.
+    /// Batches the reads of a leader, which confirms its leadership with a quorum.
     leader_reads: ReadBatcher,
-    /// Queries the leader.
+    /// Batches the reads of any other node, which queries the leader.
     follower_reads: ReadBatcher,
 }
 
@@ -116,6 +116,7 @@ impl ReadIndex {
         }
     }
 
+    /// Responds with this node's current vote, so that a leader can confirm its leadership.
     pub(crate) fn handle_vote_query(&self) -> PeerReply {
         match self.confirmer.vote() {
             Some(vote) => PeerReply::Standing(vote),
@@ -124,6 +125,7 @@ impl ReadIndex {
     }
 }
 
+/// The leader's read index: from the voters' votes if they confirm it, or else from openraft's round of heartbeats.
 async fn probe_quorum(
     core: OpenraftHandle,
     confirmer: LeadershipConfirmer,

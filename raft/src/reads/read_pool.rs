@@ -2,11 +2,11 @@
 //!
 //! In: blocking work. Out: its result, in the caller's task.
 //!
-//! Passing work to a thread and waking it costs more than a read from the page cache. So while reads are fast, one reader processes all queued work. Once they are slow, every read gets a reader of its own. If the single reader is blocked by a hung disk, the waiting callers start more readers, doubling their number every millisecond. A scan may be slow on any disk, so no work queues behind one.
+//! Passing a job to a thread and waking it costs more than a read from the page cache. So while reads are fast, one worker processes all queued jobs. Once they are slow, every read gets a worker of its own. If the single worker is blocked by a hung disk, the waiting callers start more workers, doubling their number every millisecond. A scan (a job that iterates over many keys) may be slow on any disk, so no job queues behind one while another worker can be started.
 //!
 //! Invariants
-//! - At most [`MAX_READERS`] run. Queued work is removed as soon as its caller stops waiting, so the queue is never longer than the number of callers. Work that has started keeps its reader until it finishes.
-//! - While work is queued, either the maximum number of readers is busy, or its caller keeps starting more.
+//! - At most [`MAX_WORKERS`] run. A queued job is removed as soon as its caller stops waiting, so the queue is never longer than the number of callers. A job that has started keeps its worker until it finishes.
+//! - While a job is queued, either the maximum number of workers is busy, or its caller keeps starting more.
 
 use std::{
     collections::VecDeque,
@@ -24,7 +24,7 @@ use crate::process::{
 
 /// Enough concurrent reads to saturate a disk.
 const MAX_READERS: usize = 32;
-/// More readers are started if work is still queued after this time.
+/// More workers are started if a job is still queued after this time.
 const SCALE_UP_DELAY: Duration = Duration::from_millis(1);
 /// A read that takes this long has waited for the disk; one from the page cache takes a tenth of it.
 const SLOW_READ_THRESHOLD: Duration = Duration::from_micros(100);
@@ -43,20 +43,20 @@ struct DiskReadQueue {
     waiting: VecDeque<(u64, DiskReadJob)>,
     next_job_id: u64,
     running: usize,
-    /// When a reader last took a job.
+    /// When a worker last took a job.
     last_dequeued_at: Instant,
-    /// When readers were last started because work had waited.
+    /// When workers were last started because a job had waited.
     last_scaled_up_at: Instant,
     /// Moving average of job durations, in which each new job has a weight of 1/8.
     average_duration: Duration,
-    /// Each scan holds a clone while it waits or runs.
+    /// Counts the scans: each holds a clone while it waits or runs.
     scan_refcount: Arc<()>,
 }
 
 type DiskReadJob = Box<dyn FnOnce() + Send>;
 
 impl DiskReadQueue {
-    /// Counts up to `requested` more readers as running, and returns how many the caller must spawn.
+    /// Counts up to `requested` more workers as running, and returns how many the caller must spawn.
     fn admit(&mut self, requested: usize) -> usize {
         let admitted = requested
             .min(self.waiting.len())
@@ -134,7 +134,7 @@ impl DiskReadPool {
         let job_id = queue.next_job_id;
         queue.next_job_id += 1;
         queue.waiting.push_back((job_id, work));
-        // Start a reader if none of the running ones would reach this job soon.
+        // Start a worker if none of the running ones would reach this job soon.
         let scans = Arc::strong_count(&queue.scan_refcount) - 1;
         let needs_own_reader = queue.running <= scans
             || queue.average_duration > SLOW_READ_THRESHOLD
@@ -146,7 +146,7 @@ impl DiskReadPool {
         queued
     }
 
-    /// Spawns readers that [`DiskReadQueue::admit`] has already counted.
+    /// Spawns workers that [`DiskReadQueue::reserve_workers`] has already counted.
     fn spawn_readers(&self, count: usize) {
         let reader = || DiskReadWorker {
             queue: Arc::clone(&self.0),
@@ -170,12 +170,12 @@ struct QueuedRead<'a> {
 enum QueuedReadState {
     /// The caller must call `scale_up` again.
     Waiting,
-    /// The job has started, or the maximum number of readers is running and one will take it.
+    /// The job has started, or the maximum number of workers is running and one will take it.
     Guaranteed,
 }
 
 impl QueuedRead<'_> {
-    /// Doubles the number of readers if the job is still queued and none were started recently.
+    /// Doubles the number of workers if the job is still queued and none were started recently.
     fn scale_up(&self) -> QueuedReadState {
         let mut queue = lock(&self.pool.0);
         if queue.position_of(self.job_id).is_none() {
@@ -209,7 +209,7 @@ impl Drop for QueuedRead<'_> {
     }
 }
 
-/// A reader that is counted as running, although it may not have a thread yet.
+/// A worker that is counted as running, although it may not have a thread yet.
 struct DiskReadWorker {
     queue: Arc<Mutex<DiskReadQueue>>,
     is_counted: bool,
@@ -226,7 +226,7 @@ impl DiskReadWorker {
         }
     }
 
-    /// Takes the next job, and records the duration of the previous one. If the queue is empty, this reader stops counting as running under the same lock.
+    /// Takes the next job, and records the duration of the previous one. If the queue is empty, this worker stops counting as running under the same lock.
     fn next_job(&mut self, last_duration: Option<Duration>) -> Option<DiskReadJob> {
         let mut queue = lock(&self.queue);
         if let Some(last_duration) = last_duration {
@@ -260,7 +260,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// Blocks the maximum number of readers, as a hung disk would, until dropped.
+    /// Blocks the maximum number of workers, as a hung disk would, until dropped.
     pub(crate) struct Held(Vec<mpsc::Sender<()>>);
 
     pub(crate) async fn hold(readers: &DiskReadPool) -> Held {
@@ -289,7 +289,7 @@ pub(crate) mod tests {
         let (release, released) = mpsc::channel::<()>();
         let mut scan = std::pin::pin!(readers.scan(move || released.recv().is_err()));
         assert!((&mut scan).now_or_never().is_none());
-        // No caller scales up for this job, so it runs only if it gets a reader at once.
+        // No caller scales up for this job, so it runs only if it gets a worker at once.
         let (sender, done) = oneshot::channel();
         let _place = readers.enqueue(Box::new(move || sender.send(()).unwrap()));
         done.await.unwrap();
@@ -297,7 +297,7 @@ pub(crate) mod tests {
         assert!(scan.await.unwrap());
     }
 
-    /// Keeps readers from appearing stalled, however long the test itself is delayed.
+    /// Keeps workers from appearing stalled, however long the test itself is delayed.
     fn never_late(readers: &DiskReadPool) {
         lock(&readers.0).last_dequeued_at = Instant::now() + Duration::from_secs(60);
     }
@@ -313,7 +313,7 @@ pub(crate) mod tests {
         panic!("{} readers still run", running());
     }
 
-    /// Returns a factory of jobs that block their reader until the returned sender is dropped.
+    /// Returns a factory of jobs that block their worker until the returned sender is dropped.
     fn hanging() -> (impl Fn() -> DiskReadJob, mpsc::Sender<()>) {
         let (release, released) = mpsc::channel();
         let released = Arc::new(Mutex::new(released));

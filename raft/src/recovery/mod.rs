@@ -1,12 +1,11 @@
 //! Recovery from lost quorum: replaces the membership by the one in `raft/peers.json`, before Raft starts.
 //!
-//! The listed nodes compare their logs. The one with the most up-to-date log appends the new membership as the first entry of a new
-//! [`Epoch`] and starts; the others vote in that epoch when it connects to them, and catch up like any follower.
+//! The listed nodes compare their logs: each sends the others *inquiries*, and gets a *report* on their log and epoch in response. The one with the most up-to-date log appends the new membership as the first entry of a new [`Epoch`] and starts; the others vote in that epoch when it connects to them, and catch up like any follower.
 //!
 //! Invariants
 //! - No entry is changed or removed here, and one log ID never has two contents, so Raft's log matching holds throughout.
-//! - A node that reports its log does not run Raft, so the report stays true.
-//! - Nothing is written before the decision, and the file is removed last. After a crash the recovery is repeated.
+//! - Logs are compared only among nodes that do not run Raft, so their reports stay true.
+//! - Neither a vote nor an entry is written before the decision; only a damaged state may be rebuilt from this node's own data. The file is renamed or removed last, so after a crash the recovery is repeated.
 
 mod peers;
 mod plan;
@@ -55,7 +54,7 @@ pub fn peers_file(dir: &Path) -> PathBuf {
     dir.join(LOG_DIR).join(PEERS_FILE)
 }
 
-/// Exists after a recovery, until the owner of the node has recorded that and removes it.
+/// The name that `peers.json` gets once it is applied. The file exists until the server has recorded the recovery and removes it.
 #[must_use]
 pub fn applied_peers_file(dir: &Path) -> PathBuf {
     dir.join(LOG_DIR).join(APPLIED_PEERS_FILE)
@@ -65,15 +64,18 @@ pub fn applied_peers_file(dir: &Path) -> PathBuf {
 enum QuorumRecoveryDecision {
     /// The operator has changed or removed the file.
     Reread,
+    /// The cluster has a leader and exactly the listed members.
     NotNeeded,
+    /// Another listed node has begun this epoch.
     FollowEpoch(Epoch),
+    /// This node has the most up-to-date log, and begins this epoch with this membership.
     BeginEpoch(Epoch, Membership),
 }
 
 impl Stores {
-    /// Applies `raft/peers.json`, if there is one, and renames it to [`applied_peers_file`]. Call it before [`Raft::start`](crate::Raft::start).
+    /// Applies `raft/peers.json`, if there is one, and renames it to [`applied_peers_file`]. If the cluster already has a leader and the listed members, it only removes the file. Call it before [`Raft::start`](crate::Raft::start).
     ///
-    /// While the file is invalid, or other listed nodes are awaited, it waits without changing anything, and calls `on_wait` with each new reason. The file may be corrected or removed meanwhile. The future may be dropped.
+    /// While the file is invalid, or other listed nodes are awaited, it waits without changing the log or the vote, and calls `on_wait` with each new reason. The file may be corrected or removed meanwhile. The future may be dropped.
     ///
     /// # Errors
     /// When the log cannot be read or written, or the file cannot be removed.
@@ -203,7 +205,7 @@ impl QuorumRecovery<'_> {
                     ),
                 };
 
-                // A node that has not seen this one may be beginning an epoch right now. It reports that by the next round, so act only on a repeated result.
+                // A node that has not seen this one may be beginning an epoch right now. It reports that by the next round, so begin one only if two rounds in a row say so.
                 let is_repeated = previous.replace(step.clone()).as_ref() == Some(&step);
                 let reason = match step {
                     QuorumRecoveryStep::Wait(reason) => Some(reason),
@@ -243,7 +245,7 @@ impl QuorumRecovery<'_> {
         }
     }
 
-    /// Responds to inquiries until a listed node connects that is recovered and has every entry that this node has committed. If such a node lacks one, its name is stored in `forked_peer`, and no epoch is followed from then on.
+    /// Responds to inquiries until a listed node connects that is recovered and has every entry that this node has committed. If such a node lacks one, the two histories have diverged: its name is stored in `diverged_peer`, and no epoch is followed from then on.
     async fn epoch_to_follow(
         &self,
         peers: &PeersFile,
@@ -267,7 +269,7 @@ impl QuorumRecovery<'_> {
             });
             let first_report = tokio::select! {
                 first_report = select_ok(inquiries) => first_report,
-                // The other listed nodes are inquiring too.
+                // Keep responding to the other listed nodes meanwhile. This branch never completes.
                 _ = self.port.serve(own_report, |_| false) => continue,
             };
 
@@ -359,7 +361,7 @@ impl QuorumRecovery<'_> {
         Ok(None)
     }
 
-    /// Durably leaves the former epoch, and returns the first term of the new one.
+    /// Durably leaves the former epoch by voting for `candidate` in the first term of the new one, and returns that term.
     async fn vote_in_epoch(&self, epoch: Epoch, candidate: u64) -> io::Result<u64> {
         let term = epoch.first_term();
         let term =
@@ -417,6 +419,7 @@ impl QuorumRecovery<'_> {
         Ok(())
     }
 
+    /// Completes the recovery, given the result of renaming or removing `peers.json`.
     fn finish(&self, removed: io::Result<()>) -> io::Result<()> {
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {

@@ -1,7 +1,7 @@
 //! Decides what a node with a `peers.json` does next: a pure function of its own log and of what the listed nodes report.
 //!
 //! Invariants
-//! - Only the node with the most up-to-date log writes the new membership, so its log has every entry that another one could have committed.
+//! - Only the node with the most up-to-date log among those that have reported writes the new membership. Without a quorum of the old membership that log may still lack a committed entry, so the caller first checks it against what the others have committed.
 //! - It does so once every listed node has reported, or earlier if the nodes that have reported are a quorum of both the old membership (and so hold every acknowledged write) and the new one.
 //!
 //! Source: Ongaro's dissertation §3.6.1 (election restriction).
@@ -54,7 +54,7 @@ pub(super) fn plan(
     old_membership: &Membership,
     listed: &[ListedPeer],
 ) -> QuorumRecoveryStep {
-    // Separate the nodes that take part in the recovery from those that are missing.
+    // Separate the nodes that take part in the recovery from those that are missing: unreachable, unknown or still running.
     let mut present = BTreeMap::new();
     let mut missing = Vec::new();
     for node in listed {
@@ -122,7 +122,7 @@ pub(super) fn plan(
     if states.all(|(peer, report)| report.is_damaged && !peer.allow_damaged) {
         return QuorumRecoveryStep::Wait(ALL_DAMAGED_MESSAGE.to_owned());
     }
-    // A Raft ID is the index of the entry that was written when the node joined.
+    // A Raft ID is the index of the entry that was written when the node joined, so a shorter log has never caught up.
     if own_report.last.is_none_or(|last| last.index < own_id) {
         let reason = "this node has not received the cluster's data since it joined; recover from \
                       another node, or restore a snapshot";
@@ -149,7 +149,7 @@ fn log_epoch(report: &PeerRecoveryReport) -> Epoch {
     Epoch::from_term(report.last.map_or(0, |id| id.term))
 }
 
-/// Whether `epoch` supersedes that of this node's log, and this node's vote allows following it.
+/// Whether this node may join `epoch`: it has had more recoveries than the epoch of this node's log, and this node's vote is in that epoch or in one with fewer recoveries.
 pub(super) fn may_follow(own_report: &PeerRecoveryReport, epoch: Epoch) -> bool {
     let voted_epoch = Epoch(own_report.epoch);
     epoch.supersedes(log_epoch(own_report))
@@ -176,6 +176,7 @@ fn is_recovery_unneeded(own_report: &PeerRecoveryReport, running: &PeerRecoveryR
     running.has_leader && running.members == own_report.members && running.epoch == own_report.epoch
 }
 
+/// Whether a `running` node's epoch has had more recoveries than that of this node's log, or equally many but is a different one (a *sibling*, from a separate recovery).
 fn is_in_later_or_sibling_epoch(
     own_report: &PeerRecoveryReport,
     running: &PeerRecoveryReport,

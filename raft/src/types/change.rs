@@ -57,14 +57,14 @@ pub struct ChangeStreamBatch {
     pub term: u64,
     /// The [timeline](crate::RaftState::timeline) at `after` and at `through`. A consumer must compare it with its own.
     pub timeline: [u8; 16],
-    /// At least the value that [`crate::RaftState::put_count`] had at `through`.
+    /// An upper bound on the value that [`crate::RaftState::put_count`] had at `through`.
     pub put_count: u64,
 }
 
 /// Why the stream cannot be continued.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangesError {
-    /// The changes are purged or from before tracking began, or the index is ahead of this node.
+    /// The entries are purged, or this node has no record of which of them took effect, or the index is ahead of this node.
     #[error("this node does not have the changes after that log index")]
     Unavailable,
     /// The next entry begins another timeline.

@@ -68,13 +68,13 @@ impl fmt::Debug for Op {
 /// An atomic change of the key space: one log entry.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Command {
-    /// Identifies the request: a second command with the same ID changes nothing and gets the first one's outcome. All zeroes disables this deduplication.
+    /// Identifies the request: within 900,000 log entries, a second command with the same ID changes nothing and gets the first one's outcome. `Superseded` and `Expired` are not remembered as outcomes. All zeroes disables this deduplication.
     pub request_id: [u8; 16],
-    /// A log index that the cluster had committed when the request was first seen, before any copy of it was proposed. The command is refused if it is logged so long after that index that an earlier copy may have been forgotten.
+    /// A log index, not a time: one that the cluster had committed when the request was first seen, before any copy of it was proposed. The command's outcome is `Expired` if it is logged so many entries after that index that an earlier copy may have been forgotten. Ignored without a request ID.
     pub seen_at: u64,
-    /// The restore count ([`crate::RaftState::restores`]) of the state that the proposer read. The command changes nothing if a restore has happened since, because it was built for other data, under other keys.
+    /// The restore count ([`crate::RaftState::restores`]) of the state that the proposer read. If a restore has happened since, the command's outcome is `Superseded`, because it was built for other data, under other encryption keys. Ignored for a step of a restore.
     pub restores: u64,
-    /// The number of puts that the proposer prepared for earlier commands and that were never applied. They are added to [`crate::RaftState::put_count`] whatever this command's outcome, because each of them was a use of its encryption key.
+    /// The number of values that the proposer encrypted for earlier commands that were never applied. No data was lost, but each was a use of the encryption key. They are therefore added to [`crate::RaftState::put_count`], which counts those uses, whatever this command's outcome.
     pub lost_puts: u64,
     /// The opaque response to the request, at most [32 KiB](crate::ProposeError::TooLarge); empty if there is none. If the command is applied, the response is stored as long as the request ID is, and returned to any caller that proposes that ID again.
     pub answer: Bytes,
@@ -93,9 +93,9 @@ impl fmt::Debug for Command {
 pub enum ApplyOutcome {
     /// Every put and delete took effect.
     Applied,
-    /// A check did not hold and nothing changed.
+    /// A check did not hold, or a restore step did not match the staged data; nothing changed.
     CheckFailed {
-        /// Position of the failed check in the command's `ops`.
+        /// Position of the failed operation in the command's `ops`.
         op: u32,
     },
     /// A restore has replaced the data that the command was built for; nothing changed.
@@ -107,9 +107,9 @@ pub enum ApplyOutcome {
 /// A committed command's log index and outcome.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// Log index of the command that took effect: for a repeated request, the first copy's.
+    /// Log index of the command; for a repeated request, that of the first copy.
     pub index: u64,
-    /// The command's outcome.
+    /// The command's outcome, which need not be [`ApplyOutcome::Applied`].
     pub outcome: ApplyOutcome,
     /// Set if the command repeats a request: the stored response ([`Command::answer`]) of the first copy, which is empty if that copy was not applied.
     pub first_answer: Option<Bytes>,
@@ -147,6 +147,7 @@ pub enum CommandError {
     Decode(#[from] prost::DecodeError),
 }
 
+/// A [`Command`] as it is stored in the log; the fields are described there.
 #[derive(Clone, PartialEq, Message)]
 struct CommandProto {
     #[prost(uint32, tag = "1")]
@@ -163,7 +164,7 @@ struct CommandProto {
     lost_puts: u64,
     #[prost(bytes = "bytes", tag = "7")]
     answer: Bytes,
-    /// The proposer's clock. Version 0.1.0 refuses this field; 0 is not encoded.
+    /// The proposer's clock in milliseconds since the Unix epoch. Version 0.1.0 refuses this field; 0 is not encoded.
     #[prost(uint64, tag = "8")]
     time_ms: u64,
 }
@@ -204,6 +205,7 @@ struct DeleteProto {
 struct CheckProto {
     #[prost(bytes = "bytes", tag = "1")]
     key: Bytes,
+    /// The condition that the key must satisfy.
     #[prost(oneof = "PreconditionProto", tags = "2, 3")]
     want: Option<PreconditionProto>,
 }
@@ -236,6 +238,7 @@ enum RestoreStepProto {
     Abort(bool),
 }
 
+/// See [`RestoreStep::Chunk`].
 #[derive(Clone, PartialEq, Message)]
 struct RestoreChunkProto {
     #[prost(uint64, tag = "1")]
@@ -244,6 +247,7 @@ struct RestoreChunkProto {
     rows: Vec<PutProto>,
 }
 
+/// See [`RestoreStep::Commit`].
 #[derive(Clone, Copy, PartialEq, Message)]
 struct RestoreCommitProto {
     #[prost(uint64, tag = "1")]
@@ -319,7 +323,7 @@ impl Command {
     /// As [`Command::decode`], with the proposer's time.
     pub(crate) fn decode_timed(encoded: &EncodedCommand) -> Result<(Self, u64), CommandError> {
         let mut proto = CommandProto::default();
-        // Few commands have more operations, and every node decodes every command.
+        // Enough for most commands. It avoids reallocations, which matter because every node decodes every command.
         proto.ops.reserve(8);
         proto.merge(encoded.0.clone())?;
 

@@ -62,7 +62,7 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Whether damage is detected and acted on. Only a test build can disable that.
+/// Whether damage is detected and acted on. Only a build with debug assertions can disable that, for tests.
 pub(crate) fn is_damage_detection_enabled() -> bool {
     !is_safeguard_disabled("corruption")
 }

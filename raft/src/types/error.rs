@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - No message contains a key, a value or the name of a secret.
-//! - A failed write has one of three distinct outcomes: nothing written, unknown, fatal.
+//! - A proposal that fails has one of three distinct outcomes: nothing written, unknown, fatal.
 
 use std::{io, path::PathBuf};
 
@@ -73,7 +73,7 @@ pub enum OpenError {
         /// The data directory.
         path: PathBuf,
     },
-    /// The database was written by a newer version that stores more kinds of rows.
+    /// The database was last used by a newer version, which stores kinds of data that this one does not know.
     #[error(
         "`{}` was last used by a newer version of strongroom ({why}): start that version or a \
          later one. Nothing was changed",
@@ -139,7 +139,7 @@ pub enum RaftStartError {
     /// openraft refused the stored state.
     #[error("Raft did not start: {0}")]
     Raft(String),
-    /// A listener cannot be used.
+    /// A listener cannot be used. This version never returns it.
     #[error("the cluster port cannot be used")]
     Listener(#[source] io::Error),
 }
@@ -212,7 +212,7 @@ pub enum MembershipError {
     /// Nothing changed: another change is running; try again.
     #[error("another membership change is in progress")]
     InProgress,
-    /// There is no quorum, and the change may or may not have been made; try again.
+    /// There is no quorum, or the change timed out. It may or may not have been made; try again.
     #[error("the cluster has no leader with a quorum")]
     NoQuorum,
     /// The node is not, or no longer, a member.

@@ -1,7 +1,7 @@
 //! The types that all other folders use, and their encodings. This file fixes openraft's type parameters.
 //!
 //! Invariants
-//! - A Raft ID is never reused, so a plain `u64` serves as openraft's node ID.
+//! - A Raft ID is never reused within the history of one log, so a plain `u64` serves as openraft's node ID. `net/fence.rs` separates the histories that a quorum recovery creates.
 //! - The `Debug` and `Display` of application data print a length only: openraft logs entries at debug level.
 
 pub(crate) mod change;
@@ -34,13 +34,13 @@ pub struct PeerInfo {
     pub hostname: String,
     /// Software version, for display and for upgrades.
     pub version: String,
-    /// If true, the node remains a learner and is never promoted.
+    /// If true, the node remains a learner and is never promoted; if it is a voter, autopilot demotes it.
     pub non_voter: bool,
-    /// If true, the node is never the leader while another voter can be.
+    /// If true, the node avoids leading while an eligible voter can: it campaigns late, is a transfer's target only as a last resort, and transfers leadership if it is elected.
     pub leader_ineligible: bool,
     /// The version that upgrade migration uses for this node; if empty, it uses [`PeerInfo::version`].
     pub upgrade_version: String,
-    /// The node's redundancy zone, or empty for none. One node of each zone votes.
+    /// The node's redundancy zone, or empty for none. One node of each zone votes, or more if the cluster would otherwise have fewer than three voters.
     pub redundancy_zone: String,
 }
 
@@ -70,8 +70,11 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
+/// A term and a Raft ID, ordered by term first: a leader, or a candidate.
 pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
+/// A log index and the [`LeaderId`] of the leader that wrote the entry.
 pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;
+/// The [`LeaderId`] that a node has voted for or follows, and whether a quorum has granted it (`committed`).
 pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub(crate) type RaftEntry = openraft::alias::EntryOf<TypeConfig>;
 pub(crate) type RaftPayload = openraft::alias::PayloadOf<TypeConfig>;

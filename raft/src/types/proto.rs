@@ -31,6 +31,7 @@ pub(crate) enum ProtoError {
 pub(crate) struct LogIdProto {
     #[prost(uint64, tag = "1")]
     pub(crate) term: u64,
+    /// Raft ID of the leader that wrote the entry.
     #[prost(uint64, tag = "2")]
     pub(crate) node: u64,
     #[prost(uint64, tag = "3")]
@@ -69,8 +70,10 @@ pub(crate) fn log_id_from_proto(id: Option<LogIdProto>) -> Option<LogId> {
 pub(crate) struct VoteProto {
     #[prost(uint64, tag = "1")]
     pub(crate) term: u64,
+    /// Raft ID of the candidate.
     #[prost(uint64, tag = "2")]
     pub(crate) node: u64,
+    /// A quorum has granted the vote, so the candidate is the leader.
     #[prost(bool, tag = "3")]
     pub(crate) committed: bool,
 }
@@ -107,6 +110,7 @@ pub(crate) fn vote_from_proto(vote: Option<VoteProto>) -> Result<Vote, ProtoErro
     vote.map(Vote::from).ok_or(ProtoError::MissingField("vote"))
 }
 
+/// A [`PeerInfo`]; the fields are described there.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct PeerProto {
     #[prost(string, tag = "1")]
@@ -177,8 +181,10 @@ struct MemberProto {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct MembershipProto {
+    /// The voters: one set, or two in a joint configuration.
     #[prost(message, repeated, tag = "1")]
     configs: Vec<VotersProto>,
+    /// All members, voters or not.
     #[prost(message, repeated, tag = "2")]
     nodes: Vec<MemberProto>,
 }
@@ -260,8 +266,10 @@ pub(crate) struct EntryProto {
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 enum PayloadProto {
+    /// A no-op, such as a new leader's first entry.
     #[prost(bool, tag = "2")]
     Blank(bool),
+    /// An encoded command.
     #[prost(bytes = "bytes", tag = "3")]
     Normal(Bytes),
     #[prost(message, tag = "4")]

@@ -1,16 +1,16 @@
-//! Restores: a new key space is staged beside the live one, and replaces it in one step.
+//! Restores: a new key space is staged beside the live one, and replaces it in one step. In the names here, a *row* is a key-value pair.
 //!
 //! ```text
-//! Begin ─► Chunk 0 ─► Chunk 1 ─► … ─► Commit: the staged family is live
+//! Begin ─► Chunk 0 ─► Chunk 1 ─► … ─► Commit: the staged key space is live
 //!                 └──────────────────► Abort: nothing has changed
 //! ```
-//! In: steps from the log. Out: whether a step matches the staged data.
+//! `disk/state/apply.rs` applies the steps.
 //!
 //! Invariants
 //! - Nothing of a restore is visible before its commit, and everything is after it: one pointer changes, whatever the
 //!   size of the data.
 //! - A commit that does not match the staged data (a chunk is missing, duplicated or different) changes nothing.
-//! - A restored row gets the log index of its chunk, since its original index could identify another value here.
+//! - A restored value's `mod_index` is the log index of its chunk, since its original index could identify another value here.
 //! - A commit whose outcome was lost may still be applied until a later entry is ordered after it. So only the outcome of an abort reveals the result; reading the state does not.
 
 use std::fmt;
@@ -25,7 +25,7 @@ pub enum RestoreStep {
         /// The restore's ID, chosen at random.
         id: [u8; 16],
     },
-    /// Stages rows.
+    /// Stages key-value pairs.
     Chunk {
         /// The ID from `Begin`.
         id: [u8; 16],
@@ -34,18 +34,18 @@ pub enum RestoreStep {
         /// Opaque keys and values. Each key occurs once in the whole restore.
         rows: Vec<(Bytes, Bytes)>,
     },
-    /// Replaces the whole key space with the staged rows. The command's other operations are applied to the new key space.
+    /// Replaces the whole key space with the staged pairs. The command's other operations are applied to the new key space.
     Commit {
         /// The ID from `Begin`.
         id: [u8; 16],
-        /// Number of staged rows.
+        /// Number of staged key-value pairs.
         rows: u64,
-        /// [`RowSum`] of the staged rows.
+        /// The [`RowSum::checksum`] of the staged pairs.
         checksum: u32,
-        /// The put count at which the restored data was saved. The state's own count is raised to at least that, because it measures the use of the restored encryption keys.
+        /// The put count ([`crate::RaftState::put_count`]) at which the restored data was saved. The state's own count is raised to at least that, because it measures the use of the restored encryption keys.
         puts: u64,
     },
-    /// Discards the staged rows.
+    /// Discards the staged pairs.
     Abort {
         /// The ID from `Begin`.
         id: [u8; 16],
@@ -66,25 +66,25 @@ impl fmt::Debug for RestoreStep {
 /// The outcome of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestoreEnd {
-    /// The staged rows have replaced the data.
+    /// The staged key space has replaced the data.
     Committed,
     /// Nothing has changed, and the restore can no longer be committed.
     Aborted,
-    /// The restore may still be committed.
+    /// The restore may have been committed, or may still be.
     Unknown,
 }
 
-/// Count and checksum (CRC-32C over lengths and bytes) of rows, in the order in which they are added.
+/// Count and checksum (CRC-32C over lengths and bytes) of key-value pairs, in the order in which they are added.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RowSum {
-    /// Rows so far.
+    /// Number of pairs so far.
     pub rows: u64,
     /// Their checksum.
     pub checksum: u32,
 }
 
 impl RowSum {
-    /// Adds one row to the count and the checksum.
+    /// Adds one key-value pair to the count and the checksum.
     pub fn add(&mut self, key: &[u8], value: &[u8]) {
         self.rows += 1;
         for part in [key, value] {

@@ -2,11 +2,11 @@
 //!
 //! In: encoded commands. Out: their outcomes from openraft.
 //!
-//! A proposal that arrives while the log syncs must wait for the next sync anyway. Submitted one by one, each such proposal costs an append here, a message to every follower and an append there; submitted together they cost that once. A batch is submitted when the previous one is durable here and at least half as many proposals wait as are in flight, or when none is in flight any more. So a few clients never wait longer than for the log, and many clients share messages and syncs.
+//! A proposal that arrives while the log syncs must wait for the next sync anyway. Submitted one by one, each such proposal costs an append here, a message to every follower and an append there; submitted together they cost that once. A batch is submitted when this node's log has synced since the previous batch and at least half as many proposals wait as are in flight, or when none is in flight any more. So a few clients never wait longer than for the log, and many clients share messages and syncs.
 //!
 //! Invariants
 //! - A proposal whose caller stops waiting before it is submitted is never submitted, so nothing was written.
-//! - Proposals are submitted in order of arrival, and none waits for the log longer than `max_delay`.
+//! - Proposals are submitted in order of arrival, and the wait between two batches is at most `max_delay`.
 //! - The caller's admission control bounds the number of waiting proposals.
 
 use std::{
@@ -38,7 +38,7 @@ use crate::{
     types::{TypeConfig, command::EncodedCommand},
 };
 
-/// Maximum time that a proposal waits for the log. A sync takes less, unless the disk is unhealthy.
+/// Maximum wait between two batches. A sync takes less, unless the disk is unhealthy.
 pub(crate) const MAX_BATCH_DELAY: Duration = Duration::from_millis(10);
 /// Approximate maximum number of proposals in one batch.
 const MAX_BATCH_SIZE: usize = 1024;
@@ -54,7 +54,7 @@ struct QueuedProposal {
     command: EncodedCommand,
     responder: ProposalResponder,
     state: Arc<AtomicU64>,
-    /// Held here because a cancelled proposal still uses memory while it is queued.
+    /// The proposal's share of the limit on bytes in flight. Held here because a cancelled proposal still uses memory while it is queued.
     _permit: Arc<OwnedSemaphorePermit>,
 }
 
@@ -99,7 +99,7 @@ pub(crate) struct WriteBatcher {
 }
 
 impl WriteBatcher {
-    /// Spawns the task that passes proposals to `submit`. `flush_progress` changes with every sync of the log. Up to `capacity` proposals are queued, and each waits for the log at most `max_delay`.
+    /// Spawns the task that passes proposals to `submit`. `flush_progress` changes with every sync of the log. Up to `capacity` proposals are queued, and the wait between two batches is at most `max_delay`.
     pub(crate) fn spawn<F>(
         submit: impl Fn(EncodedCommand, ProposalResponder) -> F + Send + Sync + 'static,
         flush_progress: watch::Receiver<FlushProgress>,
@@ -224,7 +224,7 @@ async fn run<F>(
         }
         in_flight.push(batch, submitted);
 
-        // Wait until the next batch is due. `next` yields `false` if the batcher must exit.
+        // Wait until the next batch is due. `next_batch_due` yields `false` if the batcher must exit.
         let mut is_durable = false;
         let next = async {
             loop {

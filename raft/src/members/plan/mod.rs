@@ -2,20 +2,22 @@
 //!
 //! In: the membership, each node's progress and health, the operator's settings. Out: at most one action.
 //!
+//! A member is *responsive* if it has responded to the leader within the last election timeout, and *silent* otherwise. Demotion and removal need a longer silence, which the operator's settings define.
+//!
 //! Rules, in order
-//! 1. A change that a former leader left half done is finished.
+//! 1. A joint configuration (the first of the two steps of a membership change) is completed, such as one that a former leader left behind.
 //! 2. If several nodes have the same name, the highest Raft ID is the current one: an older learner with that name is dropped.
 //! 3. A voter that is marked as a non-voter is demoted.
 //! 4. Nodes of a new version replace voters of an old one when there are enough of them ([`upgrade`]).
-//! 5. A learner that may vote, has caught up and is stable is promoted; a voter with the same name is removed in the same change. A non-voter replaces a voter with the same name likewise. Each redundancy zone has one voter ([`zones`]). While a voter is silent, a learner takes over its vote instead of adding one.
-//! 6. Dead nodes are removed, if the operator has enabled that. If the number of voters is even, a silent one is demoted.
+//! 5. A learner that may vote, has caught up and has been healthy for the stabilization time is promoted. One that has the name of an older voter replaces it as soon as it has caught up, even if it is a non-voter. Each redundancy zone has one voter ([`zones`]). While one of three or more voters is silent, a learner takes over its vote instead of adding one.
+//! 6. Dead nodes are removed, if the operator has enabled that. If the number of voters is even and above the minimum, a silent one is demoted.
 //! 7. Leadership is transferred to a preferred node, if there is one ([`transfer_target`]).
 //!
 //! Invariants (property-tested)
 //! - The same view gives the same action, and executing the actions ends in a state that needs no further action.
-//! - The leader is never removed. After every action a majority of the voters is responsive, if it was before.
-//! - A silent node is only removed if at least `min_quorum` voters remain.
-//! - A node that never responded is not dead until a new leader has waited for it as long as for one that fell silent.
+//! - The leader is never removed, though an upgrade migration demotes it. After every action a majority of the voters is responsive, if it was before.
+//! - A voter is removed as dead only if at least `min_quorum` voters remain.
+//! - A node that never responded to this leader is dead only after the leader has observed it for `dead_server_last_contact_threshold`.
 //!
 //! Source: the structure, and the rule that a recently elected leader does not wait for stability, are from hashicorp/raft-autopilot.
 
@@ -45,19 +47,19 @@ const MIN_REDUNDANT_VOTERS: usize = 3;
 /// The operator's autopilot configuration; names and defaults are Vault's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftAutopilotSettings {
-    /// Whether silent nodes are removed.
+    /// Whether dead nodes are removed. Has no effect unless `min_quorum` is at least 3.
     pub cleanup_dead_servers: bool,
-    /// For how long a node must have been silent to be removed.
+    /// A node that is silent for longer is dead.
     pub dead_server_last_contact_threshold: Duration,
     /// A node that is silent for longer is unhealthy.
     pub last_contact_threshold: Duration,
     /// A node that is more entries behind is unhealthy.
     pub max_trailing_logs: u64,
-    /// The number of voters that must remain when silent ones are removed.
+    /// The number of voters that must remain when dead ones are removed.
     pub min_quorum: u64,
     /// How long a node must have been healthy before it is promoted.
     pub server_stabilization_time: Duration,
-    /// Whether nodes of a new version are treated like any other.
+    /// Whether nodes of a new version are promoted like any other, instead of all at once.
     pub disable_upgrade_migration: bool,
 }
 
@@ -99,9 +101,9 @@ pub(crate) struct AutopilotView {
     pub(crate) max_ack_age: Duration,
     /// How long this node has been the leader.
     pub(crate) leader_age: Duration,
-    /// The settings that apply until `autopilot` has been read.
+    /// The settings that apply until `operator_settings` is set.
     pub(crate) defaults: RaftAutopilotSettings,
-    /// The operator's settings. `None` until they are read; no action that they might forbid is planned meanwhile.
+    /// `None` until the server has read them from storage. Meanwhile no upgrade migration is planned, no dead node is removed, and a silent voter is replaced only within its redundancy zone.
     pub(crate) autopilot: Option<RaftAutopilotSettings>,
     /// Whether autopilot may transfer leadership now. False shortly after an election or a transfer attempt.
     pub(crate) may_transfer: bool,
@@ -112,13 +114,13 @@ pub(crate) struct AutopilotView {
 /// One change of the membership or the leadership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AutopilotAction {
-    /// Leave the joint configuration.
+    /// Complete a membership change: leave the joint configuration for the new set of voters.
     FinishJoint,
     /// Remove a learner that a newer node with the same name has replaced.
     DropLearner(u64),
     /// Promote a learner and remove the voters that it replaces.
     Promote { id: u64, replaces: Vec<u64> },
-    /// Remove voters whose name now belongs to a node that does not vote.
+    /// Remove voters that a non-voter with the same name has replaced.
     RemoveVoters(Vec<u64>),
     /// Promote some nodes and demote others, which remain as learners.
     Reshape { promote: Vec<u64>, demote: Vec<u64> },
@@ -209,7 +211,7 @@ impl AutopilotView {
                 .is_some_and(|age| age >= duration)
     }
 
-    /// Whether `id` is healthy enough to be promoted. The stabilization time is waived if the leader is too new to have observed it, or the cluster has no redundancy yet.
+    /// Whether `id` is healthy enough to be promoted. The stabilization time is waived if the leader is too new to have observed it, or the cluster has fewer than three voters.
     fn is_stable(&self, id: u64) -> bool {
         let stabilization_time = self.settings().server_stabilization_time;
         self.has_caught_up(id)
@@ -312,7 +314,7 @@ impl AutopilotView {
         Some(promotion)
     }
 
-    /// An even number of voters tolerates no more failures than one voter less, and a silent voter uses up that tolerance. This state arises when a new node was promoted before the old one stopped. An odd number is the operator's choice, and never shrinks.
+    /// An even number of voters tolerates no more failures than one voter less, and a silent voter uses up that tolerance. This state arises when a new node was promoted before the old one stopped. An odd number is the operator's choice, so this rule leaves it alone.
     fn demote_extra_silent_voter(&self) -> Option<AutopilotAction> {
         let count = self.voters().len();
         let has_extra = count.is_multiple_of(2) && count > self.min_voters();
@@ -322,13 +324,13 @@ impl AutopilotView {
         self.demote_silent_voter(Vec::new())
     }
 
-    /// The minimum number of voters that autopilot keeps.
+    /// The number of voters that the cluster should have at least: `min_quorum`, but no fewer than three.
     fn min_voters(&self) -> usize {
         let min_quorum = usize::try_from(self.settings().min_quorum).unwrap_or(usize::MAX);
         min_quorum.max(MIN_REDUNDANT_VOTERS)
     }
 
-    /// Demotes the voter that has been silent longest, and promotes `promote` in the same change. The demoted node remains as a learner.
+    /// Demotes the voter that has been silent longest, if for more than `last_contact_threshold`, and promotes `promote` in the same change. The demoted node remains as a learner.
     fn demote_silent_voter(&self, promote: Vec<u64>) -> Option<AutopilotAction> {
         let threshold = self.autopilot.as_ref()?.last_contact_threshold;
         let voters = self.voters();

@@ -1,8 +1,8 @@
 //! Chooses the target of a leadership transfer, whether requested or autopilot's own.
 //!
 //! Invariants
-//! - A node that is marked ineligible is never chosen, except by a leader that is stopping and has no other voter to choose.
-//! - Leadership never moves from a newer version to an older one unless an operator names the node, or there is no other candidate.
+//! - A node that is marked `leader_ineligible` is chosen only for [`TransferTarget::AnyVoter`], which a stopping leader requests, and only if there is no eligible candidate.
+//! - Unless an operator names the node, the candidate with the newest version is chosen.
 
 use super::{AutopilotView, has_newer_version, upgrade::effective_version};
 use crate::types::{PeerInfo, error::TransferError};
@@ -25,7 +25,7 @@ enum IneligibleVoters {
     Include,
 }
 
-/// Checks the elected `leader` against the request. While `target` is asked to take over, the voters can elect another node.
+/// Fails if a node was named and another one, `leader`, was elected: the voters are free to elect another node than `target`.
 pub(crate) fn check_transfer_result(
     view: &AutopilotView,
     requested: &TransferTarget,
@@ -119,7 +119,7 @@ fn caught_up_voters(view: &AutopilotView) -> impl Iterator<Item = (u64, &PeerInf
         .filter_map(|id| Some((id, view.info(id)?)))
 }
 
-/// A voter that should be the leader instead of this node, if any.
+/// A voter that should be the leader instead of this node: because this node is not a voter or is marked ineligible, or because that voter has a newer version.
 pub(super) fn preferred_leader(view: &AutopilotView) -> Option<u64> {
     if !view.may_transfer {
         return None;

@@ -1,6 +1,6 @@
 //! Upgrade migration: moves the cluster to a new version by replacing nodes.
 //!
-//! Added nodes of a new version remain learners until there are as many of them as voters of older versions. Then one change promotes them and demotes the old ones, and a leadership transfer follows. A cluster that is upgraded in place adds no nodes, so it has no migration. If old nodes go away earlier, a new node takes over the vote of each: quorum takes precedence over a uniform version.
+//! Added nodes of a new version remain learners until there are as many of them as voters of older versions. Then one change promotes them and demotes the old ones, including the leader, which then transfers leadership. A cluster that is upgraded in place adds no nodes, so it has no migration. If old nodes fall silent earlier, a new node takes over the vote of each: quorum takes precedence over a uniform version.
 //!
 //! Source: Vault Enterprise's automated upgrades; the order (leader last) and the minimum number of voters are ours.
 
@@ -148,7 +148,7 @@ pub(super) fn plan_upgrade_migration(view: &AutopilotView) -> Option<AutopilotAc
     })
 }
 
-/// Selects the candidates in `ready`: all that have no redundancy zone, and the first of each zone that has no node in `current`.
+/// Selects the candidates in `ready`: all that have no redundancy zone, and the first of each zone that has no node in `upgraded_voters`.
 fn one_per_zone(
     view: &AutopilotView,
     current: &BTreeSet<u64>,

@@ -25,7 +25,7 @@ fn voters_in_same_zone(view: &AutopilotView, id: u64) -> Vec<u64> {
         .collect()
 }
 
-/// Promotes a stable learner, unless its zone has a responsive voter. The zone's silent voters are demoted.
+/// Promotes a learner in place of the voters of its zone, if all of them have been silent for longer than `last_contact_threshold`. If one has not, the learner is promoted only while the cluster has fewer than three voters.
 pub(super) fn plan_promotion(view: &AutopilotView, id: u64) -> Option<AutopilotAction> {
     let plain_promotion = AutopilotAction::Promote {
         id,
@@ -54,7 +54,7 @@ pub(super) fn plan_promotion(view: &AutopilotView, id: u64) -> Option<AutopilotA
     })
 }
 
-/// Demotes a voter in a zone that has more than one.
+/// Demotes a voter whose zone has another, responsive voter, unless that would leave fewer than three voters.
 pub(super) fn demote_surplus_voter(view: &AutopilotView) -> Option<AutopilotAction> {
     let voters = view.voters();
     if voters.len() <= MIN_REDUNDANT_VOTERS {

@@ -6,16 +6,16 @@
 //!                                  ◄─────── Have: digests of its files of that name and size
 //! Take: those of them that are identical ─►
 //! per file: data …, FileEnd(crc32c) ──────►  written, checked, synced
-//! Done ───────────────────────────────────►  verified, linked, opened, claimed, installed
+//! Done ───────────────────────────────────►  verified, opened as a database, installed
 //!                                  ◄─────── Vote: its vote
 //! ```
-//! Either side sends `Working` while the other waits for it. The receiver may end the transfer with `Refused` or `Busy` at any time.
+//! Either side sends `Working`, a keepalive, while the other waits for it. The receiver may end the transfer with `Refused` or `Busy` at any time.
 //!
 //! Invariants
 //! - A file name from a peer is used in a path only if it is a name that RocksDB itself gives to files.
 //! - There is an idle timeout but no overall one: the transfer may take any time while it makes progress.
-//! - Memory is bounded by a few chunks, whatever the size of the snapshot.
-//! - Both sides verify every block checksum: the sender before `Take`, since an older receiver does not, and the receiver before it installs.
+//! - File contents in memory are bounded by a few chunks, whatever the size of the snapshot.
+//! - Both sides verify every RocksDB block checksum: the sender before `Take`, since a receiver of an older version does not, and the receiver before it installs.
 //! - A name does not identify content: different table files of two nodes have the same names. A file is reused only if its SHA-256 matches the sender's.
 
 #[cfg(any(test, feature = "fuzz"))]
@@ -115,6 +115,7 @@ struct SnapshotOfferProto {
     /// [`FORMAT`] of the database.
     #[prost(uint32, tag = "2")]
     format: u32,
+    /// The last log entry that the snapshot covers.
     #[prost(message, optional, tag = "3")]
     last: Option<LogIdProto>,
     #[prost(message, optional, tag = "4")]
@@ -205,7 +206,7 @@ struct SnapshotPushMessage {
 enum SnapshotPush {
     #[prost(message, tag = "1")]
     Offer(SnapshotOfferProto),
-    /// The files that the receiver is to reuse.
+    /// The files of `Have` that are identical to the sender's, and that the receiver is to reuse.
     #[prost(message, tag = "2")]
     Take(ReusedFiles),
     /// The file is complete; CRC-32C of its content.
@@ -229,6 +230,7 @@ struct ReusedFiles {
 /// From receiver to sender, in frames of kind [`FrameKind::SnapshotReply`].
 #[derive(Clone, PartialEq, Message)]
 struct SnapshotReplyMessage {
+    /// The reply; `None` if it is of a type that this version does not know.
     #[prost(oneof = "SnapshotReply", tags = "1, 2, 3, 4, 5")]
     answer: Option<SnapshotReply>,
 }

@@ -1,9 +1,9 @@
 //! Receives a snapshot from the leader.
 //!
 //! Invariants
-//! - One snapshot is received at a time. An offer from a newer leader, or the same one again, cancels the transfer in flight.
+//! - One snapshot is received at a time. An offer from the same leader or a newer one cancels the transfer in flight.
 //! - Files that were received completely before a connection broke are kept for this process's next attempt.
-//! - Until all files are received, verified and synced, they exist only in a directory that the next start removes.
+//! - Until all files are received, verified and synced, the new ones exist only in the receive directory ([`RECEIVE_DIR`]), which the next start removes.
 
 use std::{
     collections::HashMap,
@@ -50,10 +50,11 @@ const MIN_FREE_BYTES: u64 = 64 << 20;
 
 /// The state that snapshot transfers to this node share.
 pub(crate) struct IncomingSnapshot {
+    /// Has one permit, which grants the use of the receive directory.
     slot: Arc<Semaphore>,
     /// The sender's vote and the cancellation token of the latest transfer.
     current: Mutex<Option<(Vote, CancellationToken)>>,
-    /// Files in the directory that were received completely, with their sizes.
+    /// Files in the receive directory that were received completely, with their sizes.
     complete_files: Arc<Mutex<HashMap<String, u64>>>,
 }
 
@@ -122,7 +123,7 @@ fn local_error(error: io::Error) -> SnapshotReceiveError {
     SnapshotReceiveError::Local(SnapshotInstallError::Io(error))
 }
 
-/// Receives and installs snapshots.
+/// Receives and installs snapshots. It also sends one to a damaged member that requests it (`repair.rs`).
 #[derive(Clone)]
 pub(crate) struct SnapshotReceiver {
     pub(crate) cluster: ClusterHandle,
@@ -230,7 +231,7 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Receives and verifies the files of `offer`, and prepares a new generation of the state from them.
+    /// Receives and verifies the files of `offer`, and opens them as a database that is ready to replace the live state.
     pub(super) async fn fetch(
         &self,
         stream: &mut SnapshotConnection,
@@ -266,7 +267,7 @@ impl SnapshotReceiver {
         })
     }
 
-    /// Agrees with the sender which local files are reused, and removes all others from the directory. Returns their positions in the offer.
+    /// Agrees with the sender which local files are reused, and removes all others from `dir`. Returns the positions of the reused files in the offer.
     async fn negotiate_files(
         &self,
         stream: &mut SnapshotConnection,
@@ -440,7 +441,7 @@ fn find_reusable_files(
         if let Ok(digest) = file_sha256(&path) {
             existing.push(ExistingFile { position, digest });
         } else {
-            // An unreadable file may be what the snapshot is to replace.
+            // The file may be damaged, so it is received instead.
             lock(complete_files).remove(&file.name);
             fs::remove_file(&path)?;
         }
@@ -450,7 +451,7 @@ fn find_reusable_files(
 
 /// Hard-links a file from this node's own state or snapshots, where it may be deleted at any moment. Returns whether it was linked.
 fn link_local_file(state: &RaftState, file: &OfferedFile, to: &Path) -> bool {
-    // A file may be bad on the disk and still intact in the page cache, from which its digest is read.
+    // A damaged state supplies no files: one may be bad on the disk and still intact in the page cache, from which its digest is read.
     if state.damage().is_some() {
         return false;
     }

@@ -26,7 +26,7 @@ use crate::{
     types::{Vote, error::error_chain},
 };
 
-/// How many times [`IDLE_TIMEOUT`] this node's log may take to reach the snapshot.
+/// The wait for this node's committed log to reach the snapshot's index, in multiples of [`IDLE_TIMEOUT`].
 const LOG_WAIT_IDLE_TIMEOUTS: u32 = 6;
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -69,7 +69,7 @@ impl SnapshotReceiver {
                     return Err(io::Error::other(error));
                 }
             };
-            // The source only logs the outcome.
+            // Any vote means success. The source only logs the outcome, so a failure to send it is ignored.
             let reply = SnapshotReply::Vote((&offer.vote).into());
             drop(stream.send(reply_frame(reply)).await);
             Box::pin(self.replace_state(offer.meta, received)).await
@@ -101,6 +101,7 @@ impl SnapshotReceiver {
         }
     }
 
+    /// Waits until this node's log is committed up to the snapshot's last entry, checks that the two agree on that entry, and installs the snapshot.
     async fn replace_state(
         &self,
         meta: RaftSnapshotMeta,

@@ -178,7 +178,7 @@ fn reply_to_result(reply: SnapshotReply) -> Result<Vote, SnapshotSendError> {
     }
 }
 
-/// The files to send. Omits those that RocksDB writes for its own use, such as its info log.
+/// The files to send. Omits those that are not part of the database, such as RocksDB's info log.
 fn list_files(path: &Path) -> io::Result<Vec<OfferedFile>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(path)? {

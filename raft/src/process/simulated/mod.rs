@@ -33,9 +33,11 @@ pub use self::net::{TcpListener, TcpStream, cut, heal, reset_connections, set_la
 
 pub(crate) type RaftRuntime = DeterministicRng<openraft_rt_tokio::TokioRuntime>;
 
+/// The state of one simulated run.
 struct World {
     rng: SmallRng,
     start: Instant,
+    /// Accumulates the run's fingerprint.
     trace: DefaultHasher,
     bug: Option<Bug>,
     network: net::Network,
@@ -147,6 +149,7 @@ impl Process {
         PROCESS.get()
     }
 
+    /// Waits as long as one simulated log sync takes, and for as long as the disk hangs.
     pub(crate) async fn disk_latency(&self) {
         let mut sync_ms = self.sync_ms.subscribe();
         let limit = sync_ms.wait_for(Option::is_some).await.map(|limit| *limit);
@@ -173,6 +176,7 @@ impl Bug {
         WORLD.with_borrow_mut(|world| world.bug = Some(self));
     }
 
+    /// Whether [`Bug::plant`] has enabled this bug.
     pub(crate) fn is_planted(self) -> bool {
         WORLD.with_borrow(|world| world.bug == Some(self))
     }
