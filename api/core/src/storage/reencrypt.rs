@@ -1,4 +1,4 @@
-//! Re-encryption of stored values, for rewrap and seal wrap conversion.
+//! Re-encryption of stored values: for a rewrap, which moves them to the current barrier key and seal key, and for the conversion of a mount whose seal wrap setting has changed.
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, future::join_all, stream};
@@ -17,7 +17,7 @@ pub(crate) struct ReencryptedValue {
     pub(super) key: Vec<u8>,
     /// The log index of the write that stored the original value.
     pub(super) mod_index: u64,
-    /// [`crate::ports::Barrier::condition`] from before the encryption. The precondition that a commit adds is newer than the ciphertext.
+    /// The precondition that the keyring is still the one from before the encryption ([`crate::ports::Barrier::condition`]). The one that a commit adds by itself is taken later, and would miss a key change in between.
     pub(super) keyring_precondition: Option<(Vec<u8>, Precondition)>,
     pub(crate) value: Bytes,
 }
@@ -28,7 +28,7 @@ pub(crate) struct ReencryptOutcome {
     pub(crate) seal_key_version: Option<u32>,
     /// `None` if the value is already encrypted with the current keys.
     pub(crate) reencrypted: Option<ReencryptedValue>,
-    /// Whether the current rewrap pass has just written the value.
+    /// Whether the rewrap has just committed `reencrypted`. Always `false` until its caller does so.
     pub(crate) is_written: bool,
 }
 
@@ -48,12 +48,12 @@ pub(crate) struct StoredValueInfo {
     pub(crate) mod_index: u64,
     /// Version of the seal key that wraps it.
     pub(crate) seal_key_version: Option<u32>,
-    /// See [`crate::ports::SealWrap::lacks_key_for`].
+    /// Whether this node has no seal key that decrypts the value, as opposed to an unavailable HSM.
     pub(crate) lacks_key: bool,
 }
 
 impl Storage {
-    /// Re-encrypts the value under a stored key with the current keys, in the same layers, if it is protected by keys other than `keys` or not by all seals. Returns `None` if there is no such value.
+    /// Re-encrypts the value under a stored key with the current keys, in the same layers, if it is protected by keys other than `keys` or was wrapped while one of several seals was unavailable. Writes nothing. Returns `None` if there is no such value, or if it is one of those that are readable before unseal, which the barrier does not encrypt.
     ///
     /// # Errors
     /// `Damaged` or `UnknownTerm` if the value is permanently unreadable.
@@ -107,6 +107,7 @@ impl Storage {
                 let unwrapped = self.seal_wrap.unwrap_direct(&path, &stored.value).await?;
                 (Layer::Direct { cached: false }, unwrapped)
             }
+            // Try it as an envelope first. That fails with `Damaged` for a value that the HSM itself has encrypted.
             Some(_) => match self.seal_wrap.unwrap(&path, &stored.value).await {
                 Err(BarrierError::Damaged) => {
                     let unwrapped = self.seal_wrap.hsm_open(&path, &stored.value).await?;
@@ -118,7 +119,7 @@ impl Storage {
 
         // Take the precondition before reading the DR role, so that a role change fails the command.
         let keyring_precondition = self.barrier.condition();
-        // The DR primary re-encrypts replicated values, and counts the uses of the key that both clusters share.
+        // On a DR secondary, a replicated value keeps its barrier ciphertext. Only the primary encrypts such values, because it counts the uses of the barrier key that both clusters share.
         let is_replicated = self.barrier.dr_role().is_secondary() && !is_cluster_local(&path);
         let has_old_term = !is_replicated && self.barrier.term(&ciphertext) != Some(keys.term);
         if !has_old_term
@@ -173,7 +174,7 @@ impl Storage {
         }))
     }
 
-    /// Returns the path and value under a stored key if the value is not stored in the form of `layer`. With `only_wrapped`, values that are not seal-wrapped are skipped.
+    /// Returns the path and value under a stored key if the value is not stored in the form of `layer`. With `only_seal_wrapped`, values that only the barrier protects are skipped.
     pub(crate) async fn read_if_in_other_layer(
         &self,
         key: &[u8],

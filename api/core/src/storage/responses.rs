@@ -1,8 +1,6 @@
 //! The response that is stored with a command, for a retry of its request.
 //!
-//! It lies outside the key space: no rewrap, snapshot or replication covers it, and it is never cached. A response that cannot be
-//! decrypted makes the outcome of a retry unknown, and never lets the request be applied again. That is also how a version that expects
-//! only the barrier treats a seal-wrapped one, so these need no feature level.
+//! It is kept with the outcome of its request ID, not under a stored key: no rewrap, backup snapshot or DR replication covers it, and it is never cached. A response that cannot be decrypted makes the outcome of a retry unknown, and never lets the request be applied again. An older version, which expects only the barrier, treats a seal-wrapped response in the same way, so seal-wrapping responses needs no feature level.
 
 use bytes::Bytes;
 use zeroize::Zeroizing;
@@ -10,14 +8,13 @@ use zeroize::Zeroizing;
 use super::{Layer, Storage, StorageError};
 use crate::ports::{BarrierError, RequestId, StoreError};
 
-/// The longest response that a command can carry, in bytes.
+/// The longest seal-wrapped response that a command carries, in bytes. A longer one is omitted.
 const MAX_STORED_RESPONSE_BYTES: usize = 32 << 10;
-/// Replaces a response that could not be encrypted in its layer. It is too short to be decoded as a response.
+/// Replaces a response that could not be seal-wrapped, or is too long once it is. It is too short to be decoded as a response.
 const OMITTED_MARKER: [u8; 1] = [0xff];
 
 impl Storage {
-    /// Encrypts `response` in `layer`, or omits it if that fails: a request does not fail for the sake of its retry. The exception is
-    /// an uncached layer, whose secrets are not returned without the HSM.
+    /// Encrypts `response` in `layer`, with an envelope for `HsmSealed`. If the seal wrap fails, the response is omitted: a request does not fail for the sake of its retry. The exception is uncached direct seal wrap, whose secrets are not returned without the HSM.
     pub(super) async fn encrypt_response(
         &self,
         request_id: &RequestId,
@@ -64,8 +61,7 @@ impl Storage {
         plaintext.map_err(|_unreadable| StoreError::Unknown.into())
     }
 
-    /// Decrypts [`Committed::first`](crate::ports::Committed::first). Every error is `Unknown`: any other would claim that the command
-    /// was not applied.
+    /// Decrypts [`Committed::first`](crate::ports::Committed::first), the response of the earlier command with the same request ID. Every error is `Unknown`: any other would claim that the command was not applied.
     pub(crate) async fn decrypt_original_response(
         &self,
         request_id: &RequestId,

@@ -15,7 +15,7 @@ use crate::state::core::Core;
 
 type BulkTargetLock = tokio::sync::Mutex<()>;
 
-/// The locks of running or waiting work, by the address of its [`Core`] and its target.
+/// The locks of running or waiting work, by the memory address of its [`Core`] and its target, which is a text that identifies what the work revokes or deletes.
 static LOCKS: Mutex<BTreeMap<(usize, String), Weak<BulkTargetLock>>> = Mutex::new(BTreeMap::new());
 
 /// Limits concurrent tasks. Further work runs in its request, and is cancelled with it.
@@ -31,7 +31,7 @@ fn lock_for_target(core: &Core, target: String) -> Arc<BulkTargetLock> {
     lock
 }
 
-/// Runs `work` to completion, even if this future is dropped. Each of its steps must have a deadline.
+/// Runs `work` to completion, even if this future is dropped, unless [`TASK_PERMITS`] are used up. Each of its steps must have a deadline.
 ///
 /// It first waits for earlier work on the same `target`, without a task: if this future is dropped meanwhile, `work` never starts.
 pub(super) async fn run_to_completion(
@@ -53,7 +53,7 @@ pub(super) async fn run_to_completion(
             Err(Ok(())) => {
                 tracing::info!("a revocation or deletion finished after its request had ended");
             }
-            // The error may contain names.
+            // The error is not logged, because it may contain the names of secrets.
             Err(Err(_)) => tracing::warn!(
                 "a revocation or deletion failed after its request had ended; \
                  send the request again"

@@ -1,4 +1,4 @@
-//! `sys/…`: status and administration. One table of endpoints, to which each file here contributes.
+//! `sys/…`: status and administration. One table of endpoints, put together from the `endpoints()` of the files below. `token/` has the separate table of `auth/token/`, and `node/` the traits that handlers call the node through.
 
 pub(crate) mod access;
 mod bulk;

@@ -57,7 +57,7 @@ pub fn parts() -> Vec<ApiSection> {
     parts
 }
 
-/// The equivalents in Vault that a row of [`parts`] declares.
+/// If Vault lacks the endpoint of this row of [`parts`], the Vault endpoints that the row declares to have the same effect.
 #[must_use]
 pub fn equivalents(row: &Row) -> Option<&'static VaultEquivalents> {
     let methods = catalog().auth_methods().into_iter();

@@ -27,16 +27,16 @@ use crate::{
     storage::Batch,
 };
 
-/// The per-request state of a `sys/` or `auth/token/` endpoint, other than its stored data.
+/// The per-request state of a `sys/` or `auth/token/` endpoint, other than its stored data. Handlers get it as `cx.engine`.
 pub(crate) struct Sys {
     pub(crate) node: Arc<dyn LocalNode>,
     /// `None` while the node is sealed. Then only the endpoints that every node handles locally are called.
     pub(crate) unsealed: Option<Arc<Core>>,
     /// The namespace that the request runs in.
     pub(crate) namespace: Namespace,
-    /// The namespace that the request was sent to. It differs from `namespace` if the request was moved to another one.
+    /// The namespace that the request was sent to. It differs from `namespace` if the request was moved to the namespace of the token or lease that it refers to.
     pub(crate) original_namespace: Namespace,
-    /// Identifies the commands that the endpoint commits itself, and stays the same across retries. The pipeline's final commit has a different ID.
+    /// Identifies the commands that the endpoint commits itself, and stays the same when the request is sent again. It is derived from the ID of the pipeline's final commit, and differs from it.
     pub(crate) request_id: RequestId,
     /// When the request times out.
     pub(crate) deadline: Instant,
@@ -44,7 +44,7 @@ pub(crate) struct Sys {
     pub(crate) caller: Option<AuthenticatedCaller>,
     /// The token that the client presented.
     pub(crate) token: Option<Zeroizing<String>>,
-    /// Whether the client's listener accepts recovery shares without a token.
+    /// Whether the client's listener allows root token generation or a rekey with key shares alone, without a token.
     pub(crate) shares_suffice: bool,
     /// The TTL for response wrapping, in seconds.
     pub(crate) wrap_ttl: Option<u64>,
@@ -70,7 +70,7 @@ pub(crate) struct HandlerEffects {
     pub(crate) rewrapped: Option<RewrappedResponse>,
     /// The mount that produced the response, if it was wrapped before.
     pub(crate) origin: Option<ResponseOrigin>,
-    /// A `wrap_info` that is returned as it is, with nothing stored behind it.
+    /// A `wrap_info` that is returned as it is, with no stored wrapping token or response: the activation token of a DR secondary.
     pub(crate) wrap_info: Option<Box<WrapInfo>>,
     /// A response with a streamed body, which is returned instead of the handler's.
     pub(crate) stream: Option<Box<HttpResponse>>,
@@ -132,7 +132,7 @@ impl Sys {
         self.effects.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Commits `batch` together with the request's other writes, if the request succeeds.
+    /// Adds `batch` to the request's final command, which is committed after the handler has succeeded and before the response is sent.
     pub(crate) fn commit_with_response(&self, batch: Batch) {
         self.effects().batch.append(batch);
     }
@@ -176,12 +176,12 @@ impl Sys {
         self.effects().stream = Some(Box::new(response));
     }
 
-    /// Records a change outside of storage, so that the request is not treated as if it had not been executed.
+    /// Records that the handler has changed something outside the request's final command, so that the pipeline does not treat the request as not executed.
     pub(crate) fn mark_changed(&self) {
         self.request_id.mark_changed();
     }
 
-    /// Reads the record `name` of the `auth/token` mount, for endpoints of other mounts.
+    /// Reads the token role `name` of the request's namespace. It also works for an endpoint of another mount than `auth/token/`.
     pub(crate) async fn token_role<T: StoredRecord>(
         &self,
         name: &str,

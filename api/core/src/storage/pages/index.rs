@@ -1,4 +1,4 @@
-//! The in-memory index of one folder: its sorted names or labels, updated from a watch.
+//! The in-memory index of one folder: its sorted names, or its sorted labels (the field by which a record is listed, see [`ReadLabel`]). A [`KeyWatch`] reports the writes and deletes in the folder.
 //!
 //! Invariant: pending work is recorded in the index before anything is awaited, so a request may be cancelled at any point.
 
@@ -34,7 +34,7 @@ pub(super) struct FolderIndex {
     changes: VecDeque<KeyChange>,
     /// Subfolders in which a key was deleted, and which may therefore no longer exist.
     maybe_empty: BTreeSet<String>,
-    /// The listed names or labels, each with the number of records that have it: two records may share a label until both are read again.
+    /// The listed names or labels, each with the number of records that have it. Two records have the same label, for example, after a rename that the index has seen only for one of them.
     sorted: BTreeMap<Arc<str>, u32>,
     /// `None` if pages list names instead of labels.
     labels: Option<FolderLabels>,
@@ -42,6 +42,7 @@ pub(super) struct FolderIndex {
     bytes: usize,
 }
 
+/// The labels of a folder's records, by the name that each is stored under.
 #[derive(Default)]
 struct FolderLabels {
     by_name: HashMap<String, Arc<str>>,
@@ -189,7 +190,7 @@ impl FolderIndex {
         page.select(following.map(|(text, _)| String::from(&**text)))
     }
 
-    /// The number of names in the folder.
+    /// The number of entries that the index lists, plus the records whose labels are not read yet.
     pub(super) fn len(&self) -> usize {
         self.sorted.len() + self.unread_count()
     }

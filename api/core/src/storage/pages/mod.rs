@@ -1,7 +1,9 @@
 //! Paginated listing of a folder. Stored names are encrypted and so have no useful order: the first page scans the folder, and later pages come from an in-memory index.
 //!
+//! Some records are listed by a field instead of the name that they are stored under, such as an entity by its name instead of its ID. That field is the record's *label*.
+//!
 //! Invariants
-//! - A page shows every write that this node had applied when it was requested: the index is brought up to date from a watch first.
+//! - A page shows every write that this node had applied when it was requested: the index first applies the changes that the store has reported for the folder.
 //! - Only paginated requests build an index. Those for one folder are serialized, so that they share it.
 //! - A folder that is too large for an index is scanned for each page.
 
@@ -21,12 +23,11 @@ use self::{
 };
 use super::{MAX_LISTED, Storage, StorageError};
 
-/// Reads the label of the record with this name: what a list shows instead of the name. `None`: the record is not listed. The result may
-/// change only when that record is written or deleted.
+/// Reads the label of the record with this stored name. `None`: the record is not listed. The result may change only when that record is written or deleted.
 pub(crate) type ReadLabel<'a, E> =
     dyn Fn(String) -> BoxFuture<'a, Result<Option<String>, E>> + Send + Sync + 'a;
 
-/// A folder with more names is indexed from its first page on; a smaller one from its second.
+/// The index of a folder with more names is cached from the first page on; that of a smaller folder only from the second.
 const SMALL_FOLDER_NAMES: usize = 64;
 
 impl Storage {
@@ -49,7 +50,7 @@ impl Storage {
         Ok(names)
     }
 
-    /// A page of the sorted labels of the records in `folder`. Every call for one folder must pass the same `label`.
+    /// A page of the sorted labels (see [`ReadLabel`]) of the records in `folder`. Every call for one folder must pass the same `read_label`.
     ///
     /// # Errors
     /// `TooManyNames` if the folder has more than [`MAX_LISTED`].

@@ -28,7 +28,7 @@ pub(super) struct FolderIndexKey {
 
 type SharedFolderIndexSlot = Arc<tokio::sync::Mutex<FolderIndexSlot>>;
 
-/// The indexing state of a folder.
+/// A folder's place in the cache, which holds its index if it has one.
 #[derive(Default)]
 pub(super) enum FolderIndexSlot {
     #[default]

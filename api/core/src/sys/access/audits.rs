@@ -1,6 +1,6 @@
 //! `sys/audit`, `sys/audit-hash` and the request headers that audit devices write.
 //!
-//! The whole configuration is one stored value, [`AuditTable`], so the node that handles a request can tell from its log index whether the running devices are current.
+//! The whole configuration is one stored value, [`AuditTable`], so the node that handles a request can tell from that value's `mod_index` whether the running devices are current. As the only record of its type, it is stored under the empty name.
 
 use std::collections::BTreeMap;
 
@@ -102,7 +102,7 @@ async fn enable_device(
     table.check_can_enable(path).map_err(Failure::BadRequest)?;
 
     let mut import: ImportState = cx.store.get("").await?.unwrap_or_default();
-    // Reuse the salt of an imported device with this path, so that its logs stay searchable.
+    // If an import from Vault or OpenBao could not enable a device at this path, reuse that device's salt, so that its old logs stay searchable.
     let salt = match import.unused_salts.remove(path) {
         Some(salt) => {
             cx.store.put("", &import)?;

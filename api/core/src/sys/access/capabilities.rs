@@ -105,15 +105,16 @@ fn with_policy_path<T>(
         .map(with_path)
 }
 
-/// Whether the checks that version 0.2.0 lacked apply: `sudo` to merge entities, and Vault's equivalents of added endpoints.
+/// Whether the checks that version 0.2.0 lacked apply: merging entities requires `sudo`, and access to an endpoint that Vault lacks also depends on the rules for the Vault endpoints with the same effect (its *equivalents*). Unless the node's configuration decides it, they apply after an import and from [`Feature::StrictPolicies`] on.
 pub(crate) fn has_strict_policies(node: &dyn LocalNode, core: &Core, mounts: &MountTable) -> bool {
     node.strict_policies().unwrap_or_else(|| {
+        // `import.1` is the state of the import from Vault or OpenBao.
         let is_imported = mounts.import.1.phase != ImportPhase::None;
         is_imported || core.storage().feature_level() >= Feature::StrictPolicies.level()
     })
 }
 
-/// Vault's equivalents of `operation` on a path of the request's namespace, if Vault lacks that endpoint.
+/// If Vault lacks the endpoint for `operation` on this path of the request's namespace, the Vault requests with the same effect. `None` unless [`has_strict_policies`].
 fn vault_equivalents(
     cx: SysContext<'_>,
     mounts: &MountTable,
@@ -171,7 +172,7 @@ async fn capabilities_of_token(
     capabilities_response(cx, &effective_policies, paths).await
 }
 
-/// The policies of a token in the caller's namespace or a descendant. Any other token is reported as invalid, so that the caller does not learn whether it exists.
+/// The policies of a token in the namespace of the caller's token or a descendant. Any other token is reported as invalid, so that the caller does not learn whether it exists.
 async fn policies_of_token(
     cx: SysContext<'_>,
     token: &Secret,

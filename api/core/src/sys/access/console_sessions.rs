@@ -1,10 +1,10 @@
-//! `sys/internal/ui/session/…`: the console's open sessions, so that logout invalidates every copy of a cookie, whatever its token is.
+//! `sys/internal/ui/session/…`: the console's open sessions, so that logout invalidates every copy of a session cookie, even if the token in it stays valid.
 //!
 //! Invariants
 //! - A session is open only while it is stored. Data loss or eviction closes a session, and never reopens one.
 //! - The server generates the ID, so a revoked session cannot be created again. An ID gives no access: pages also need the token.
 //! - Storage is bounded without a sweep: 4,096 buckets of [`MAX_PER_BUCKET`] sessions. A write drops its bucket's expired sessions.
-//! - All sessions of an entity, or of a token without one, are in one bucket: logging in many times evicts one's own sessions.
+//! - All sessions of one owner (an entity, or a token without one) are in one bucket. A full bucket evicts a session of the owner who has the most, so a flood of logins evicts the flooder's own sessions first.
 //! - Sessions of all namespaces are stored together, so one can be revoked while its namespace is locked.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
@@ -52,7 +52,7 @@ struct ConsoleSessionRecord {
     expires_ms: u64,
 }
 
-/// The sessions whose IDs begin with the same two characters, oldest first.
+/// The sessions whose IDs begin with the same two base64 characters, oldest first. They are stored as one value.
 struct ConsoleSessionBucket {
     path: String,
     expected_version: Precondition,
@@ -153,7 +153,7 @@ async fn lookup_session(
     bucket.position(&id).map(drop).ok_or(Failure::NotFound)
 }
 
-/// Writes nothing for an unknown ID, so an unauthenticated client cannot fill the log.
+/// Writes nothing for an unknown ID, so an unauthenticated client cannot fill the Raft log.
 async fn revoke_session(
     cx: SysContext<'_>,
     ConsoleSessionId { id }: ConsoleSessionId,

@@ -1,7 +1,9 @@
 //! `sys/namespaces`: creates, updates, locks and deletes the children of the request's namespace.
 //!
+//! A namespace has no record of its own: its metadata, its lock and whether it is being deleted (*tainted*) are the `state` of its `sys/` mount, the *system mount*.
+//!
 //! Invariants
-//! - Each operation is one command that is conditional on an unchanged mount table. No namespace is partially created, and none gets a child while it is being deleted.
+//! - Each request is one command that is conditional on an unchanged mount table. No namespace is partially created, and none gets a child while it is being deleted.
 //!
 //! Source: responses recorded from OpenBao 2.7.
 
@@ -28,7 +30,7 @@ use crate::{
 const MAX_NAMESPACES: usize = 10_000;
 /// The limit for the names and values of one namespace's custom metadata, which is also kept in memory.
 const MAX_METADATA_BYTES: usize = 8 << 10;
-/// The length of a namespace ID in characters. It must make a repeated ID impossible, because that would make old batch tokens valid again.
+/// The length of a namespace ID in random base62 characters (95 bits). An ID must not recur, because that would make the batch tokens of a deleted namespace valid again.
 const ID_LEN: usize = 16;
 const UNLOCK_KEY_LEN: usize = 24;
 
@@ -279,7 +281,7 @@ fn initial_mounts(
         .iter()
         .any(|mount| table.has_accessor_collision(mount))
     {
-        // The request is retried, and generates other accessors.
+        // Report a write conflict: the request is then executed again, and generates other accessors.
         return Err(Failure::Overtaken);
     }
     Ok(mounts)

@@ -114,7 +114,7 @@ async fn write_policy(
     Ok(Response::default().with_warning(format!("policy name was converted to {name}")))
 }
 
-/// Rejects the wrapping TTLs that make version 0.1.0 refuse a policy, and with it every token that has the policy.
+/// Until the upgrade from version 0.1.0 is finalized, rejects the wrapping TTLs that it cannot parse. It would refuse the policy, and with it every token that has the policy.
 fn require_level_for_ttls(items: &[hcl::HclItem], active_level: u32) -> Result<(), Failure> {
     for item in items {
         if let hcl::HclNode::Value(serde_json::Value::String(text)) = &item.node
@@ -129,7 +129,7 @@ fn require_level_for_ttls(items: &[hcl::HclItem], active_level: u32) -> Result<(
     Ok(())
 }
 
-/// The stored name of a policy. `own/` does not name `own`: a rule for the policies in the folder `own/*` matches that path.
+/// The stored name of a policy. An empty segment is rejected instead of trimmed: an ACL rule for `sys/policies/acl/team/*` matches the name `team/`, which must not give access to the policy `team`.
 async fn validated_stored_name(store: &Transaction<'_>, name: &str) -> Result<String, Failure> {
     if has_empty_segment(name) {
         return Err(Failure::bad_request(
@@ -210,6 +210,7 @@ async fn list_policies(
     let folder = clean_name(&name);
     let page = cx.page()?;
     let mut names = policy_names(cx.store, &folder, &page).await?;
+    // Version 0.2.0 converted a few letters to lower case differently, and names in that form remain in storage.
     let legacy = name.trim_end_matches('/').legacy_case();
     if legacy != folder {
         names.extend(policy_names(cx.store, &legacy, &page).await?);

@@ -19,7 +19,7 @@ use crate::{
     sys::{Sys, SysContext},
 };
 
-/// The limit per quota type. All quotas are stored in one record.
+/// The limit per quota type. All quotas are stored in one record, which every node caches with the mount table (`quotas.1`).
 const MAX_QUOTAS: usize = 1000;
 const ABSOLUTE_EXEMPT_PATHS_FIELD: &str = "absolute_rate_limit_exempt_paths";
 /// Clients send back the `type` that they have read.
@@ -379,6 +379,7 @@ pub(crate) fn add_lease_count(
         ));
     }
     let scope = resolve_scope(mounts, &params.path, "")?;
+    // `inside` is the part of the path below the mount.
     if !scope.inside.is_empty() {
         return Err(Failure::bad_request(
             "the path of a lease count quota must be a namespace or a mount, \

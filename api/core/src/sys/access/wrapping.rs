@@ -68,7 +68,7 @@ pub(crate) fn presents_wrapping_token<B>(request: &http::Request<B>) -> bool {
         && crate::message::fields::client_token(request.headers()).is_some()
 }
 
-/// The wrapping token that the request refers to: the `token` field, or else the calling token. The caller must be authorized to use a token other than its own.
+/// The wrapping token that the request refers to: the `token` field, or else the calling token. This does not authorize anything: the pipeline does so for a rewrap, [`unwrap`] does so itself, and a lookup needs only the wrapping token.
 async fn resolve_wrapping_token(
     cx: SysContext<'_>,
     params: &WrappingTokenRequest,
@@ -86,7 +86,7 @@ async fn resolve_wrapping_token(
         .ok_or_else(invalid_wrapping_token)
 }
 
-/// Removes the response from `holder`'s cubbyhole and revokes the token.
+/// Returns the response in the token's cubbyhole. The request's command deletes it and revokes the token.
 async fn take_wrapped_response(
     cx: SysContext<'_>,
     holder: &AuthenticatedCaller,

@@ -2,9 +2,8 @@
 //!
 //! Invariants
 //! - Credentials are stored seal-wrapped, and never returned.
-//! - A destination is stored with its configuration, and outlives it until an operator deletes it, so that its files still
-//!   count for the seal keys.
-//! - The status can be read without the seal.
+//! - A destination is stored as a *location* together with the configuration, and outlives it until an operator deletes it, so that `sys/sealwrap/keys` still knows which seal keys its files need.
+//! - The status is not seal-wrapped, so it can be read while the HSM is unavailable.
 
 use std::time::Instant;
 
@@ -54,14 +53,14 @@ pub struct Config {
     pub base_interval: u64,
     /// The number of chains to retain.
     pub retain: u32,
-    /// A random ID that changes with each write. If `@` and a timeline follow, retention on that timeline covers the earlier ones too.
+    /// A random ID that changes with each write. If `@` and a timeline follow, then while the cluster is on that timeline, retention also deletes the chains of earlier ones.
     pub revision: String,
     /// The cluster that wrote it, as in `sys/seal-status`. A restored copy in another cluster must not use it.
     pub cluster_id: String,
 }
 
 impl Config {
-    /// Whether retention on `timeline`, given in hex, covers the chains of other timelines.
+    /// Whether retention on `timeline`, given in hex, also deletes the chains of earlier timelines.
     #[must_use]
     pub fn covers_earlier_timelines(&self, timeline: &str) -> bool {
         covers_earlier_timelines(self.revision.as_bytes(), timeline)
@@ -388,7 +387,7 @@ async fn read_status(cx: SysContext<'_>, (): ()) -> Result<Data<BackupStatus>, F
             ..Status::default()
         };
     }
-    // Without a chain, the index belongs to another destination, and serves only to retain the log.
+    // Without a chain, `last_index` is that of a former destination. It is stored only so that the Raft log after it is retained.
     if status.chain.is_empty() {
         status.last_index = 0;
     }

@@ -4,7 +4,7 @@
 //!
 //! Invariants
 //! - A destination is built from one request alone, so stored credentials never follow a changed endpoint or bucket.
-//! - A field that does not apply is refused. No error repeats a field's value.
+//! - A field of another cloud is refused. No error repeats a field's value, except a valid `storage_type`.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use schemars::JsonSchema;
@@ -120,6 +120,7 @@ pub struct DestinationFields {
 #[derive(JsonSchema)]
 #[schemars(description = "")]
 pub(crate) struct WithDestination<T> {
+    // The endpoint's other fields.
     #[serde(flatten)]
     pub(crate) own: T,
     #[serde(flatten)]

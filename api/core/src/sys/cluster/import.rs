@@ -1,6 +1,8 @@
-//! `sys/import`: the endpoints behind `strongroom operator import`.
+//! `sys/import`: the endpoints behind `strongroom operator import`, which loads the converted data of a Vault or OpenBao snapshot into an empty cluster.
 //!
-//! The snapshot's SHA-256 is part of a path, because audit devices hash fields. A batch is a raw body, which they do not record.
+//! An import is begun, loaded in batches and finished. The cluster then serves clients but changes no external system, until the import is either *activated* or *discarded* (deleted with everything written since). The mount table carries its [`ImportState`] as `import.1`, and the audit devices as `audit.1`.
+//!
+//! The snapshot's SHA-256 is in the URL path so that it is readable in the audit log, where fields are hashed. A batch is a raw body, which audit devices do not record.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -116,7 +118,7 @@ fn require_root_token(sys: &Sys) -> Result<&str, Failure> {
     Ok(&cached_token.id)
 }
 
-/// Fails unless the caller may change the import.
+/// Fails unless the caller has a root token and no import has been activated.
 async fn require_root_and_open_import(sys: &Sys) -> Result<(), Failure> {
     require_root_token(sys)?;
     sys.mounts().await?.import.1.require_not_activated()
@@ -354,6 +356,7 @@ async fn activate_import(
     if !id.is_empty() && id != state.id {
         return Err(Failure::bad_request("the loaded import has another ID"));
     }
+    // `unused_salts` has an entry for each of the source's audit devices that could not be enabled.
     if !state.unused_salts.is_empty() && table.audit.1.devices.is_empty() {
         return Err(Failure::bad_request(
             "the source audited its requests, and none of its audit devices could be enabled; \
@@ -378,7 +381,7 @@ async fn discard_import(cx: SysContext<'_>, (): ()) -> Result<Data<ImportStatusR
     Ok(Data(ImportStatusResponse::new(&table.import.1, &table)))
 }
 
-/// Runs one round of discarding the import, and returns whether the cluster is now empty. `expected_version` is the version of the mount table on which the decision to discard was based.
+/// Deletes as much of the import as one request can, and returns whether the cluster is now empty. `expected_version` is the version of the mount table on which the decision to discard was based; another one is a write conflict.
 async fn discard_round(cx: SysContext<'_>, expected_version: Option<u64>) -> Result<bool, Failure> {
     let sys = cx.engine;
     let caller = require_root_token(sys)?;

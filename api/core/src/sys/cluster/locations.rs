@@ -1,4 +1,4 @@
-//! The stored state of the destinations that scheduled snapshots and continuous backup write to.
+//! Locations: the stored records of the destinations that scheduled snapshots and continuous backup write to or have written to.
 //!
 //! Invariants
 //! - A location is stored seal-wrapped, with its credentials.
@@ -19,7 +19,7 @@ use crate::{
 const MAX_LOCATIONS: usize = 128;
 const RECORD_KIND: &str = "snapshot or backup location";
 
-/// Where the snapshots of one schedule are in a bucket.
+/// Where the snapshots of one schedule are in a bucket. Continuous backup uses it for its destination, which may be a directory, with an empty `file_prefix`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BucketLocation {
     /// The bucket, prefix and credentials.
@@ -44,7 +44,7 @@ impl BucketLocation {
     }
 }
 
-/// The folders of one feature's locations. Each has one entry per location ID.
+/// The storage folders for the locations of either scheduled snapshots or continuous backup. Each has at most one entry per location ID.
 pub(super) struct LocationStore {
     /// The feature's endpoints are below `sys/storage/raft/{api_prefix}`.
     pub(super) api_prefix: &'static str,

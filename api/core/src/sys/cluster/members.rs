@@ -19,13 +19,13 @@ use crate::{
     sys::{Sys, SysContext},
 };
 
-/// The maximum time for a leadership transfer. After it, the voters hold a normal election.
+/// The maximum time for a leadership transfer, after which the voters hold a normal election. Also the limit for removing, promoting or demoting a node, which may need a transfer.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum time before an unreachable node may be removed as dead.
 const MIN_DEAD_THRESHOLD_SECS: u64 = 60;
 /// The smallest `min_quorum` with which dead nodes may be removed.
 const MIN_CLEANUP_QUORUM: u64 = 3;
-/// With a shorter threshold, a cluster could not tell a healthy node from a dead one.
+/// The smallest `last_contact_threshold`. With a shorter one, a cluster could not tell a healthy node from a dead one.
 const MIN_CONTACT_THRESHOLD_SECS: u64 = 1;
 
 #[rustfmt::skip]
@@ -347,7 +347,7 @@ fn autopilot_state_json(state: &AutopilotState) -> Map<String, Value> {
     data
 }
 
-/// Whether the server is a standby that is promoted when the voter of its zone fails.
+/// Whether the server is a learner that is promoted when the voter of its redundancy zone fails: it has no vote now (`voter`), and is not a permanent non-voter (`non_voter`).
 fn is_standby(server: &AutopilotServer) -> bool {
     !server.voter && !server.non_voter && !server.redundancy_zone.is_empty()
 }

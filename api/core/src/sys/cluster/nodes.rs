@@ -1,4 +1,6 @@
 //! `sys/nodes`: the health of every node. This node queries the others with the caller's token, and each of them authorizes the request itself.
+//!
+//! In an *unseal trial*, a running node checks that its seal still decrypts the cluster's keys, so that it could auto-unseal after a restart. Its *vitals* are its health report.
 
 use std::{
     collections::BTreeMap,

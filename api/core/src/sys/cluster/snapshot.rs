@@ -12,7 +12,7 @@ use crate::{
 
 const SNAPSHOT_PATH: &str = "storage/raft/snapshot";
 const FORCE_RESTORE_PATH: &str = "storage/raft/snapshot-force";
-/// A separate path, because version 0.1.0 would ignore a parameter and restore the snapshot.
+/// A path of its own instead of a parameter of a restore, because version 0.1.0 would ignore that parameter and restore the snapshot.
 const VERIFY_PATH: &str = "storage/raft/snapshot-verify";
 
 #[rustfmt::skip]

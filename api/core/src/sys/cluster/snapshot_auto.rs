@@ -3,7 +3,7 @@
 //! In: Vault Enterprise's parameters. Out: schedules and their status, stored behind the barrier. The node executes the schedules.
 //!
 //! Invariants
-//! - A schedule holds no credentials: one that writes to a bucket names its location.
+//! - A schedule holds no credentials: one that writes to a bucket has the ID of a [`BucketLocation`], which holds them.
 //! - A schedule is refused if another one writes the same files.
 //! - The status of the last attempt is replicated with the data, so that a new leader continues the schedule where the previous one stopped.
 
@@ -48,7 +48,7 @@ const MAX_INTERVAL_SECS: u64 = 366 * 24 * 3600;
 /// A recorded start may be this far ahead of the clock, because the clocks of two leaders differ.
 const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 const STAT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The suffix of [`SnapshotScheduleStatus::last_error`] from a restore until a write with `delete_earlier_timelines`. Used at feature level 1, which has no `restored_ms`.
+/// The suffix of [`SnapshotScheduleStatus::last_error`] that marks retention as suspended, from a restore until the schedule is written with `delete_earlier_timelines`. Used only at feature level 1, which cannot store `restored_ms`.
 pub const RETENTION_SUSPENDED: &str = "no snapshot is deleted after a restore until the schedule \
     is written with delete_earlier_timelines=true";
 
@@ -89,7 +89,7 @@ pub struct SnapshotScheduleStatus {
     pub consecutive_errors: u32,
     /// Node that made the last attempt.
     pub node: String,
-    /// The cluster that last ran or wrote the schedule, and its numbers of restores and quorum recoveries.
+    /// The timeline on which the schedule was last run or written, as `CLUSTER_ID/RESTORES` or `CLUSTER_ID/RESTORES/QUORUM_RECOVERIES`, where the last two are counts. Empty at feature level 1.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub timeline: String,
     /// When a restore brought the schedule back. Retention does not delete earlier files, or those that name another timeline.
@@ -384,7 +384,7 @@ async fn write_schedule(
     Ok(())
 }
 
-/// The status after a write of the schedule. Retention covers the files from before a restore again, and new settings of a bucket are tried immediately. A schedule that writes to a directory without errors keeps its timing, or a tool that writes the schedule regularly would replace its snapshots.
+/// The status after a write of the schedule. It ends the exemption from retention for files from before a restore, unless [`keep_earlier_timelines`] follows. A schedule for a bucket, or one that is failing, runs again immediately, which tests the new settings. One that writes to a directory without errors keeps its timing: otherwise a tool that writes the schedule regularly would make new snapshots displace the retained ones.
 fn status_after_write(
     previous: SnapshotScheduleStatus,
     schedule: &SnapshotSchedule,

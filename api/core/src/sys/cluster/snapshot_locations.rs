@@ -1,8 +1,8 @@
-//! The buckets that schedules write to or have written to.
+//! The locations of snapshot schedules: the buckets that they write to or have written to.
 //!
 //! Invariants
 //! - A location is stored seal-wrapped, with its credentials, in the transaction that writes its schedule.
-//! - It outlives its schedule until an operator deletes it, so that its snapshots still count for the seal keys.
+//! - It outlives its schedule until an operator deletes it, so that `sys/sealwrap/keys` still knows which seal keys its snapshots need.
 
 use std::time::Instant;
 
@@ -36,7 +36,7 @@ pub async fn get(core: &Core, id: &str) -> Result<Option<BucketLocation>, Storag
     LOCATION_STORE.get(core, id).await
 }
 
-/// Whether an upload to the location was ever started.
+/// Whether an upload to the location has been started. Deleting the location resets this.
 ///
 /// # Errors
 /// When the state cannot be read.

@@ -1,7 +1,7 @@
 //! `sys/monitor`: streams the log of the node that receives the request.
 //!
 //! Invariants
-//! - A stream ends when the node seals or stops, or when its token may no longer read this path.
+//! - A stream ends within [`CHECK_INTERVAL`] when the node seals or stops, or when its token may no longer read this path.
 //! - A stream holds no [`Core`](crate::state::core::Core), so a client that stops reading does not keep keys in a sealed node's memory.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
@@ -33,7 +33,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        // A token use is committed from this node instead of forwarding the request, because the leader would respond with its own log.
+        // For a token with a use limit, this node commits the use itself instead of forwarding the request, because the leader would respond with its own log.
         read("monitor", stream_log, "Streams the log of this node").with_side_effects(),
     ]
 }
@@ -101,6 +101,7 @@ impl MonitorSession {
             }
 
             let core = self.node.core()?;
+            // A DR secondary accepts only DR operation tokens and batch tokens.
             if core.storage().barrier().dr_role().is_secondary() {
                 let dr = self.node.dr();
                 if dr.is_some_and(|dr| dr.is_operation_token(&self.token)) {

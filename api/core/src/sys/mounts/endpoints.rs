@@ -380,6 +380,7 @@ async fn add_mount(cx: SysContext<'_>, mount: Mount) -> Result<Response, Failure
         check_mode(core.storage(), mode)?;
     }
 
+    // `system` holds the server-wide lease TTLs, and `longest` is the maximum.
     mount.system = core.mounts().limits();
     let system_max_ttl = mount.system.longest;
     if mount.config.max_lease_ttl == 0 && mount.config.default_lease_ttl > system_max_ttl {
@@ -439,7 +440,7 @@ fn has_sudo(cx: SysContext<'_>) -> bool {
         .is_some_and(|capabilities| capabilities.contains(strongroom_kit::Capabilities::SUDO))
 }
 
-/// Removes the settings that the cluster's feature level cannot store, and returns their names.
+/// Removes the settings that the cluster's feature level cannot store yet, and returns the names of those that were set.
 fn drop_unstorable(cx: SysContext<'_>, mount: &mut Mount) -> Vec<&'static str> {
     if level::can_store_vault_settings(cx) {
         return Vec::new();
@@ -556,11 +557,11 @@ async fn remove_tainted(
         return Ok(());
     }
 
-    // Nothing was issued at a path that no request reaches, and storage may refuse it.
+    // Version 0.2.0 could move a mount to an invalid path. No request reaches it, so nothing was issued there, and storage may reject the path.
     if validate_path(&mount.path).is_ok() {
         revoke_prefix(storage, &mount.path, request_id, clock).await?;
     }
-    // Only the engine can revoke these, and it needs its stored data to do so.
+    // The step above has queued the secrets for revocation. Only the engine can revoke them, and it needs its stored data to do so.
     leases::revoke_mount_leases(core, mount, clock).await?;
     remove_folder(storage, &mount.folder(), request_id, clock).await?;
 

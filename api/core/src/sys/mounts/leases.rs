@@ -1,8 +1,10 @@
-//! `sys/leases`: looks up, renews and revokes leases. A lease ID is `<issuing path>/<name>`. For a token, the name is `h<token ID>`.
+//! `sys/leases`: looks up, renews and revokes leases. A lease ID is `<issuing path>/<name>`. For a token, the name is `h` and the token's HMAC in hex, which is its ID in storage.
+//!
+//! Revoking a secret's lease has two steps. *Ending* the lease replaces it with a pending revocation. The engine then revokes the secret in the external system, within the request or, with `sync=false`, in the background.
 //!
 //! Invariants
-//! - A revocation by prefix revokes its matches batch by batch, and all of them before it responds. It continues if the request ends earlier. After an error, a retry does the rest.
-//! - A successful response means that the revocation is complete, unless the client chose not to wait. Otherwise the client gets the error.
+//! - A revocation by prefix ends its matches batch by batch, and all of them before it responds. It normally continues if the request ends earlier (see [`bulk`]). After an error, a retry does the rest.
+//! - A successful response means that the secrets are revoked, unless the client chose not to wait, or used `revoke-force`, which ignores the engine's errors.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -175,7 +177,7 @@ struct LeaseLookupResponse {
     ttl: u64,
 }
 
-/// The secret's lease with this ID, if it was issued to a client and has not expired.
+/// The secret's lease with this ID, if it has not expired and is not provisional (`announced`: stored before the secret is created, and not yet issued to a client).
 async fn find_active_lease(
     core: &Core,
     id: &str,
@@ -418,14 +420,14 @@ async fn revoke_under_prefix(
     let id = sys.request_id.clone();
     let clock = RevocationClock::new(cx.request.now_ms, None);
     let is_sync = params.sync != Some(false) || force;
-    // A forced or asynchronous revocation must not wait for one that an external system delays.
+    // Both flags are part of the lock's target: a forced or asynchronous revocation must not wait for one that an external system delays.
     let target = format!("prefix {force} {is_sync} {folder}");
 
     let work = async move {
         let storage = core.storage();
         leases::revoke_prefix(storage, &folder, &id, clock).await?;
         let is_covered = |id: &str| id == exact_id || id.starts_with(&folder);
-        // Root tokens exist in the root namespace only, and reading them may need the HSM.
+        // Version 0.1.0 stored no lease for a root token without a TTL, so root tokens are searched too. Only these prefixes can match them, and reading them needs the HSM.
         if folder == "auth/" || folder.starts_with("auth/token/") {
             let is_under = |id: &str| id.starts_with(&folder);
             token::revoke_without_ttl(storage, is_under, || clock.deadline()).await?;
@@ -463,7 +465,7 @@ pub(super) async fn revoke_mount_leases(
         PendingRevocationScan::for_mounts(core.storage(), |uuid| uuid == mount.uuid).await?;
     let result = revocation::revoke_matching(core, pending, |_| true, false, clock).await;
     result.map_err(|error| {
-        // These errors are no reason to discard a lease, so they get no hint to do so.
+        // These errors are not the engine's, so the message does not suggest `revoke-force`.
         if matches!(
             error,
             Failure::NotLeader | Failure::NoLeader | Failure::Sealed | Failure::OutcomeUnknown

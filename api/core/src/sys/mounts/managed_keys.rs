@@ -1,8 +1,8 @@
 //! `sys/managed-keys`: registers HSM keys for use by engines, and controls which mounts may use them.
 //!
 //! Invariants
-//! - Only a PIN that the token has accepted is stored. It is seal-wrapped, never returned, and used only for the key that it was registered with.
-//! - A name keeps its public key until it is deleted. The ID is derived from both, so registering the same key under the same name restores whatever referred to it.
+//! - Only a PIN that the PKCS#11 token has accepted is stored. It is seal-wrapped, never returned, and used only for the key that it was registered with.
+//! - A name keeps its public key (for AES, its fingerprint) until it is deleted. The ID is derived from both, so registering the same key under the same name makes references to that ID work again.
 //! - Only mounts of the root namespace can use managed keys, because a namespace's administrator could otherwise allow any key.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -151,7 +151,7 @@ fn key_response(name: String, record: ManagedKeyRecord) -> Result<Map<String, Va
         settings,
     })?;
 
-    // The response for a key from before feature level 2 stays unchanged until the key is written again.
+    // `has_force_rw_session` says whether the operator has set that field. It is `None` for a key written before `Feature::VaultSettings`, whose response stays unchanged until the key is written again.
     let Some(has_force_rw_session) = record.has_force_rw_session else {
         return Ok(data);
     };

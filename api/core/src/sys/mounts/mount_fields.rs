@@ -378,7 +378,7 @@ fn check_plugin_version(kind: &str, fields: &RawMountFields) -> Result<(), ApiEr
     }
 }
 
-/// Removes the settings that version 0.1.0 cannot read, and returns the names of those that were set.
+/// Removes the settings that need `Feature::VaultSettings`, which version 0.1.0 cannot read, and returns the names of those that were set.
 pub(super) fn remove_level_2_settings(config: &mut MountConfig) -> Vec<&'static str> {
     let settings = [
         (

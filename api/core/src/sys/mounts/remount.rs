@@ -111,7 +111,7 @@ async fn remount(
         Ok(Some((moved, MountChange::Write)))
     };
 
-    // The move uses a derived ID, because the request's own ID belongs to the final commit, which records the status.
+    // The move is a command of its own, with an ID that a retry derives again. The request's final commit records the status.
     let id = sys.request_id.derive_step("move");
     let storage = core.storage();
     let moved = core.mounts().change(storage, &id, sys.deadline, decide);
@@ -150,7 +150,7 @@ async fn remount(
 async fn was_applied(storage: &Storage, mut id: RequestId) -> Result<bool, Failure> {
     loop {
         match storage.idempotency_record(&id).await? {
-            // The change was retried under the next ID.
+            // A precondition has failed, so any further attempt had the next ID.
             Some(IdempotencyRecord::CheckFailed) => id = id.derive_retry(),
             Some(IdempotencyRecord::Applied { .. }) => return Ok(true),
             None => return Ok(false),

@@ -1,4 +1,4 @@
-//! The node's interface for membership and upgrades, used by `sys/cluster`.
+//! The node's interface for membership and upgrades, used by the handlers in `sys/cluster/`.
 
 use std::time::Instant;
 
@@ -17,7 +17,7 @@ use crate::{
 /// Members, autopilot, feature levels, and the leader's side of a join.
 #[async_trait]
 pub trait NodeCluster: Send + Sync {
-    /// Every member of the cluster and the log index of the configuration.
+    /// Every member of the cluster, and the log index of that Raft membership.
     fn members(&self) -> (Vec<ClusterMember>, u64);
     /// The active feature level, and the levels that every member reports now.
     async fn feature_levels(&self) -> Result<FeatureLevels, ClusterError> {
@@ -31,7 +31,7 @@ pub trait NodeCluster: Send + Sync {
     ) -> Result<FeatureLevels, ClusterError> {
         Err(no_feature_levels_error())
     }
-    /// Asks every member to scrub its storage, and compares the digests of their states.
+    /// Asks every member to scrub its storage (read it all and verify the checksums), and compares the digests of their states.
     async fn verify_storage(
         &self,
         _throttle: bool,

@@ -1,4 +1,4 @@
-//! The node's interface for `sys/diagnostics` and `sys/config/state`.
+//! The node's interface for the handlers in `sys/diagnostics/`, and for `sys/config/state/sanitized`.
 
 use bytes::Bytes;
 use serde_json::{Map, Value};

@@ -15,19 +15,19 @@ pub trait NodeHealth: Send + Sync {
     fn storage_damage(&self) -> Option<String> {
         None
     }
-    /// Whether this node is new and the cluster, until a pending promotion, cannot lose a voter.
+    /// Whether this node has just joined, and the cluster cannot lose a voter until a pending promotion or demotion has happened. `sys/health` fails meanwhile, so that an orchestrator does not stop the next node.
     async fn awaits_promotion(&self) -> bool {
         false
     }
-    /// The result of the last check whether this node could auto-unseal. `None` if it is sealed, or has not checked yet.
+    /// The result of the last unseal trial: the check that the seal still decrypts the cluster's keys, so that this node could auto-unseal. `None` if it is sealed, or has not checked yet.
     fn unseal_trial(&self) -> Option<UnsealCheck> {
         None
     }
-    /// Whether the node is unsealed, and its seal responds but does not decrypt with the cluster's key. Never calls the seal.
+    /// Whether the node is unsealed, and its seal key has failed the proof that it is the cluster's key: the seal responds, but does not decrypt with that key. Never calls the seal.
     fn has_failed_seal_proof(&self) -> bool {
         false
     }
-    /// Checks now whether this node could auto-unseal. Returns the reason if it could not.
+    /// Runs an unseal trial now, which does not unseal anything. Returns the reason if this node could not auto-unseal.
     async fn try_unseal(&self) -> Option<String> {
         self.unseal_trial().and_then(|trial| trial.why)
     }

@@ -1,4 +1,4 @@
-//! The node's interface for key rotation and the seal report, used by `sys/seal`.
+//! The node's interface for key rotation and the seal report, used by the handlers in `sys/seal/`.
 
 use std::time::Instant;
 
@@ -37,9 +37,9 @@ pub trait NodeKeyManagement: Send + Sync {
         request: &RequestId,
         deadline: Instant,
     ) -> Result<(), StorageError>;
-    /// Every key of the cluster.
+    /// The status of the cluster's seal keys and barrier keys, without key material.
     async fn keys(&self) -> Result<ClusterKeys, StorageError>;
-    /// Every physical seal key, and whether it may be destroyed. `counts` were read after a linearization.
+    /// Every physical seal key (a key object in an HSM or another seal), and whether it may be destroyed. `counts` must have been read after waiting for a read index.
     async fn physical_keys(
         &self,
         counts: &ValueCounts,

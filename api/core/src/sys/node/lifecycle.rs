@@ -1,4 +1,4 @@
-//! The node's interface for lifecycle changes, used by `sys/seal`.
+//! The node's interface for lifecycle changes, used by the handlers in `sys/seal/`.
 
 use async_trait::async_trait;
 
@@ -14,7 +14,7 @@ pub trait NodeLifecycle: Send + Sync {
     async fn is_initialized(&self) -> Option<bool>;
     /// Initializes a new cluster, for `sys/init`.
     async fn init(&self, request: InitRequest) -> Result<InitResult, InitError>;
-    /// Whether this node accepts unseal keys although it is unsealed, because they were replaced and a new seal key needs the new ones.
+    /// Whether this node accepts unseal keys although it is unsealed: they were replaced and a new seal key needs the new ones, or a restore waits for those of its snapshot.
     fn lacks_unseal_keys(&self) -> bool {
         false
     }
@@ -25,10 +25,10 @@ pub trait NodeLifecycle: Send + Sync {
     }
     /// Executes `sys/storage/raft/join` on the joining node. Returns whether the node has joined.
     async fn join(&self, request: JoinRequest) -> Result<bool, JoinError>;
-    /// A marker that is set while this node initializes a new cluster, and differs for each attempt. A node that is about to initialize sets its own marker first, and then queries the other nodes.
+    /// The random ID of this node's attempt to initialize a new cluster. It is set while the attempt runs, and stays set if it succeeds. A node that is about to initialize sets its own first, and then queries the other nodes.
     fn initializing(&self) -> Option<String> {
         None
     }
-    /// Removes the keys from this node's memory until it restarts. Another node is the leader from then on.
+    /// Removes the keys from this node's memory. A leader first tries to transfer leadership, if there are other voters.
     async fn seal(&self) -> Result<(), ClusterError>;
 }

@@ -18,7 +18,7 @@ use crate::{
 pub trait LocalNode: NodeParts + Send + Sync + 'static {
     /// The state that works on decrypted data. `None` while the node is sealed or not initialized.
     fn core(&self) -> Option<Arc<Core>>;
-    /// Like [`LocalNode::core`], but waits, at most until `until`, if a core is expected shortly: the node has just started and is auto-unsealing, or is decrypting the keys of restored data.
+    /// Like [`LocalNode::core`], but if the core is expected shortly, waits for it until the deadline `until`. That is the case while the node auto-unseals after its start, or decrypts the keys of restored data.
     async fn core_soon(&self, until: Instant) -> Option<Arc<Core>>;
     /// The DR replication interface. `None` if this node does not support it.
     fn dr(&self) -> Option<&dyn DrReplication> {
@@ -28,7 +28,7 @@ pub trait LocalNode: NodeParts + Send + Sync + 'static {
     fn role(&self) -> NodeRole;
     /// The response of `sys/seal-status`. Never calls the HSM.
     fn seal_status(&self) -> SealStatus;
-    /// The setting `strict_policies`, or `true` if the cluster has ever reached the level that enables it; otherwise `None`.
+    /// The setting `strict_policies`. Without it, `true` if this node has ever recorded the feature level that enables strict policies, and otherwise `None`.
     fn strict_policies(&self) -> Option<bool> {
         None
     }
@@ -48,7 +48,7 @@ pub trait LocalNode: NodeParts + Send + Sync + 'static {
     fn falls_behind(&self) -> bool {
         false
     }
-    /// Whether the seal is known to be unreachable, to have failed its proof, or not to decrypt the newest keys. Cheap.
+    /// Whether the seal is known to be unreachable, to have failed its proof ([`NodeHealth::has_failed_seal_proof`](super::NodeHealth::has_failed_seal_proof)), or not to decrypt the newest keys. Cheap.
     fn has_lost_seal(&self) -> bool {
         false
     }

@@ -1,4 +1,4 @@
-//! The node's interface for key shares, used by `sys/seal/shares`.
+//! The node's interface for key shares, used by the handlers in `sys/seal/shares/`.
 
 use std::time::Instant;
 
@@ -19,9 +19,9 @@ pub trait NodeShares: Send + Sync {
     async fn sharing(&self) -> Result<ShamirConfig, StorageError>;
     /// Generates a key and splits it into shares.
     fn new_shares(&self, sharing: ShamirConfig) -> Result<NewShares, StorageError>;
-    /// Whether `shares`, a threshold of them, reconstruct `key`.
+    /// Whether `shares`, a threshold of them, combine to `key` by Shamir's scheme. Does not call the HSM.
     fn add_up_to(&self, shares: &[Zeroizing<Vec<u8>>], key: &[u8]) -> bool;
-    /// The writes and preconditions that replace the cluster's recovery key with `key`. Calls the HSM.
+    /// The writes and preconditions, on stored keys, that replace the cluster's recovery key with `key`. Commits nothing. Calls the HSM.
     async fn recovery_key_rows(
         &self,
         key: &[u8],

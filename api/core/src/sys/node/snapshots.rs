@@ -1,4 +1,4 @@
-//! The node's interface for snapshots and backup, used by `sys/cluster`.
+//! The node's interface for snapshots and backup, used by the handlers in `sys/cluster/`.
 
 use async_trait::async_trait;
 
@@ -23,11 +23,11 @@ pub trait NodeSnapshots: Send + Sync {
     fn backup_health(&self) -> Option<Health> {
         None
     }
-    /// The ID of the history that this node's data belongs to, in hexadecimal. Cheap.
+    /// The ID of the timeline that this node's data belongs to, in hexadecimal, as continuous backup records it. Cheap.
     fn timeline(&self) -> Option<String> {
         None
     }
-    /// The current value for [`SnapshotScheduleStatus::timeline`](crate::snapshot_auto::SnapshotScheduleStatus::timeline). Cheap.
+    /// The current timeline in the form that snapshot schedules record: see [`SnapshotScheduleStatus::timeline`](crate::snapshot_auto::SnapshotScheduleStatus::timeline). Cheap.
     fn schedule_timeline(&self) -> Option<String> {
         None
     }

@@ -1,4 +1,4 @@
-//! `sys/sealwrap/report`: the seal report, for an assessor.
+//! `sys/sealwrap/report`: the seal report, which shows a compliance assessor the encryption layers and keys that protect the stored values.
 
 use std::time::{Duration, Instant};
 
@@ -46,7 +46,7 @@ async fn read_seal_report(
 
     let sys = cx.engine;
     let storage = sys.core()?.storage();
-    // Linearize even if the client accepts stale reads.
+    // Wait for a read index even if the client accepts stale reads.
     storage.linearize(sys.deadline).await?;
     let from = match params.cursor.as_str() {
         "" => SealReportPosition::default(),

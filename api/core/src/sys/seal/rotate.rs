@@ -203,6 +203,7 @@ async fn read_rewrap_status(
     (): (),
 ) -> Result<Data<RewrapStatusResponse>, Failure> {
     let storage = cx.engine.core()?.storage();
+    // Load the newest keyring, which may just have changed.
     storage.barrier().catch_up().await?;
     let status = rewrap::status(storage).await?;
     let keys = cx.engine.node.key_management().keys().await?;
@@ -254,7 +255,7 @@ async fn unreadable_values(
     let table = sys.mounts().await?;
     let values = unreadable.into_iter().map(|value| {
         let stored = value.path.unwrap_or_else(|| value.key.clone());
-        // The system backend and the token store share a folder, whose paths are not those of their API.
+        // The `sys/` and `auth/token/` mounts share a storage folder, whose paths are not those of their API, so their values are listed without a mount.
         let mut mounts = table
             .mounts
             .values()

@@ -44,7 +44,7 @@ async fn read_seal_status(cx: SysContext<'_>, (): ()) -> Result<PlainJson<SealSt
     Ok(PlainJson(with_api_version(cx.engine.node.seal_status())))
 }
 
-/// Replaces the version with the one that clients see.
+/// Sets `version` to [`VERSION`], the compatible Vault version by which clients enable features.
 fn with_api_version(status: SealStatus) -> SealStatus {
     SealStatus {
         version: VERSION.to_owned(),
@@ -94,6 +94,7 @@ async fn read_backend_status(
 ) -> Result<PlainJson<SealBackendStatusResponse>, Failure> {
     let node = &cx.engine.node;
     let status = node.seal_status();
+    // The last check of whether this node could auto-unseal. Its `why` is the error, if it could not.
     let trial = node.health().unseal_trial();
     let failed = trial.as_ref().filter(|trial| trial.why.is_some());
     let failed_ms = failed.map(|failed| failed.since_ms);
@@ -168,7 +169,7 @@ async fn read_init_status(cx: SysContext<'_>, (): ()) -> Result<PlainJson<Value>
         let reason = "the node is starting and does not know yet whether it is initialized";
         return Err(Failure::Unavailable(reason.to_owned()));
     };
-    // Read the marker after `initialized`: an attempt that succeeds in between is still reported.
+    // Read the attempt's ID after `initialized`. It stays set after a success, so an attempt that succeeds in between is still reported.
     let body = match node.initializing() {
         Some(attempt) if !initialized => {
             json!({ "initialized": initialized, "initializing": attempt })
@@ -229,7 +230,7 @@ async fn unseal(
 
         let needs_share = !status.recovery_seal || params.migrate;
         let share = if needs_share {
-            // An unsealed node may wait for a snapshot's unseal keys, whose threshold can differ.
+            // An unsealed node may wait for a snapshot's unseal keys, whose threshold can differ from the cluster's (`t`). The length of a share depends only on whether the threshold is 1, so both lengths are accepted.
             let other_threshold = if status.t > 1 { 1 } else { 2 };
             match decode_share(text, status.t as usize) {
                 Err(error) if !status.sealed => {
@@ -250,7 +251,7 @@ async fn unseal(
     Ok(PlainJson(with_api_version(node.seal_status())))
 }
 
-/// `sys/init`. The keys are returned once, in the response, and are not stored.
+/// `sys/init`. The key shares are returned once, in the response, and are not stored.
 async fn init(cx: SysContext<'_>, params: InitRequest) -> Result<PlainJson<InitResponse>, Failure> {
     let node = &cx.engine.node;
     let status = node.seal_status();
@@ -591,7 +592,7 @@ async fn read_health(cx: SysContext<'_>, params: HealthRequest) -> Result<Respon
         // Regardless of `standbyok`, because a load balancer would send it requests that it can only hold and then reject.
         (true, false) if has_no_leader => codes.ha_unhealthy,
         (true, false) if is_damaged => codes.damaged,
-        // Otherwise an orchestrator would stop the next old node, and with it the cluster.
+        // Otherwise an orchestrator that replaces nodes would stop the next old one before this one can vote, and the cluster would lose its quorum.
         (true, false) if awaits_promotion => codes.ha_unhealthy,
         (true, false) => match seal_unhealthy {
             Some(code) => code,

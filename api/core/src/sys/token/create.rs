@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Without `sudo` or a role, a token gets no policy that its parent lacks.
-//! - A child inherits its parent's entity and, unless it is created through a role, its bound CIDRs.
+//! - A child in its parent's namespace inherits the parent's entity, unless a role allows it an `entity_alias`. A child inherits the parent's bound CIDRs, unless it is created through a role.
 //! - Through a role, only the role decides whether the token is an orphan.
 //!
 //! Source: the behavior of Vault 2.0.1, which `api/tests/oracle/token` compares.
@@ -74,7 +74,7 @@ impl CreateTokenRequest {
             let text = raw_fields.get(name).and_then(Value::as_str);
             text.filter(|text| !text.is_empty())
         };
-        // Split at commas, `dev-a,admin` would pass a rule that allows `dev-*`.
+        // A string is one policy name. If it were split at commas, `dev-a,admin` would pass an `allowed_parameters` rule for `dev-*`.
         if let Some(name) = text("policies") {
             self.policies = vec![name.to_owned()];
         }

@@ -1,6 +1,6 @@
 //! `auth/token/…`: the endpoints that create, look up, renew and revoke tokens.
 //!
-//! Source: the recorded responses in `api/tests/vectors`.
+//! Source: the recorded responses of `lookup-self` in `api/tests/vectors`, and the comparison with Vault in `api/tests/oracle/token`.
 
 use std::sync::{Arc, LazyLock};
 
@@ -230,7 +230,7 @@ async fn lookup(
     }
 }
 
-/// The ID and entry of the token with this accessor, whether or not it is valid.
+/// The storage ID (the token's HMAC) and entry of the token with this accessor, whether or not it is valid.
 async fn find_by_accessor(
     cx: Cx<'_, Sys>,
     accessor: &str,

@@ -46,6 +46,7 @@ impl Core {
 
         let rows = MountRows::new(self.storage(), mount);
         let store = Transaction::new(&rows);
+        // The private data that the auth method has stored with the token at login.
         let internal_fields = entry
             .internal
             .iter()
@@ -53,7 +54,7 @@ impl Core {
         let internal = RequestFields::from(serde_json::Map::from_iter(internal_fields));
         let request = Request {
             mount: mount.to_engine_view(),
-            // Not the request's namespace: only a mount of the root namespace may use the machine's credentials.
+            // The mount's namespace, not the request's: only a mount of the root namespace may use the server's own cloud credentials.
             mounts: &mounts.in_namespace(&mount.namespace),
             fields: &internal,
             ..*request

@@ -243,7 +243,7 @@ pub(super) fn lesser_limit(first: u64, second: u64) -> u64 {
     }
 }
 
-/// Each name in Vault's form and in the legacy one.
+/// Each name in both lower-case forms: Vault's, and that of version 0.2.0, which differs in a few letters.
 fn both_case_forms(names: &[String]) -> Vec<String> {
     let forms = |name: &String| [name.fold_case(), name.legacy_case()];
     names.iter().flat_map(forms).collect()

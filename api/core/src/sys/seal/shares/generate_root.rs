@@ -2,9 +2,7 @@
 //!
 //! In: shares, and a one-time password or an operator's PGP key. Out: a new root token, XORed with the password or encrypted with the PGP key, so that the response alone is useless.
 //!
-//! With `revoke_others`, all other root tokens and their child tokens and leases are revoked before the new token is returned, because one of them may be compromised.
-//!
-//! Source: the recorded responses in `api/tests/vectors`.
+//! With `revoke_others`, all other root tokens are revoked before the new token is returned, because one of them may be compromised. Their child tokens become invalid with them, and the expiry sweep then revokes their leases.
 
 use base64::{
     Engine as _,
@@ -30,7 +28,7 @@ use crate::{
     sys::{Sys, replication},
 };
 
-/// The path prefixes of these endpoints. The first responds with an envelope, as clients of OpenBao 2.6 and later expect, and the others without one.
+/// The path prefixes of these endpoints. The first responds with the result under `data`, as clients of OpenBao 2.6 and later expect, and the others with the result at the top level.
 pub(super) const PATHS: &[&str] = &[
     "sys/generate-root-token/",
     "sys/generate-root/",
@@ -112,11 +110,12 @@ async fn authorize_attempt(cx: SysContext<'_>) -> Result<bool, Failure> {
     Ok(has_token)
 }
 
+/// A number that changes with every change of the cluster's DR replication state.
 fn dr_generation(cx: SysContext<'_>) -> Result<u64, Failure> {
     Ok(cx.engine.core()?.storage().barrier().dr_role().generation)
 }
 
-/// Locks the attempt of the request's kind. One that began before the cluster became a secondary, or stopped being one, is discarded.
+/// Locks the attempt of the request's kind. One that began before a change of the DR replication state, such as a promotion, is cancelled.
 async fn lock_attempt(
     cx: SysContext<'_>,
 ) -> Result<MutexGuard<'_, AttemptSlotState<GenerateTokenParams>>, Failure> {

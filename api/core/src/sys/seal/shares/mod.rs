@@ -1,14 +1,14 @@
 //! Operations that operators authorize together with shares of the recovery key: generating a root token, replacing the shares, and rotating the root key.
 //!
-//! In: shares, one per request. Out: the progress, and with the last share the result of the operation.
+//! In: shares, one per request. Out: the progress, and with the last share the result of the operation. An *attempt* is one such operation from its start until its last share.
 //!
 //! A caller whose token allows an endpoint may use it on any listener. A caller without a token needs a listener that accepts shares alone. Without that option, a lost root token could never be replaced.
 //!
 //! Invariants
-//! - There is one attempt of each kind at a time, in the leader's memory. It ends when the leader changes.
+//! - There is one attempt of each kind at a time, in the leader's memory. It ends when that node learns of another leader.
 //! - Until the threshold is reached, nothing reveals whether a share is correct. After that, only whether all of them were.
 //! - A caller without a token cannot cancel or obstruct an attempt that was started with one (CVE-2026-5807), unless it has been inactive for [`ATTEMPT_PROTECTION_PERIOD`], because its token may no longer exist.
-//! - Guessing keys costs the HSM at most one call per second.
+//! - Guessing keys costs the HSM at most one call per second for each kind of attempt.
 //! - Shares are zeroized when the attempt is dropped.
 
 pub(in crate::sys) mod generate_root;
@@ -105,11 +105,11 @@ pub(crate) fn resolve_unauthenticated_access(
     is_allowed
 }
 
-/// Confirms that this node is the leader and that the caller may use the endpoint. Returns whether the caller has a token that allows the request.
+/// Confirms that this node is the leader and that the caller may use the endpoint. Returns whether the caller has a token that allows the request, which is what `has_token` means throughout this folder.
 async fn authorize_on_leader(cx: SysContext<'_>) -> Result<bool, Failure> {
     let sys = cx.engine;
     let core = sys.core()?;
-    // A leader that was deposed and does not know it yet must not collect shares.
+    // A leader that was deposed and does not know it yet must not collect shares, so a quorum has to confirm a read index.
     let deadline = sys.deadline.min(Instant::now() + LEADER_CONFIRM_TIMEOUT);
     core.storage().linearize(deadline).await?;
     if sys.node.role() != NodeRole::Leader {
@@ -192,7 +192,7 @@ pub(super) fn decode_share(text: &str, threshold: usize) -> Result<Zeroizing<Vec
         .or_else(|_| encoding::base64(text));
     let share =
         decoded.map_err(|_| Failure::bad_request("'key' must be a valid hex or base64 string"))?;
-    // With a threshold of one, the share is the key itself.
+    // A Shamir share has one more byte than the key. With a threshold of one, the share is the key itself.
     let expected_len = RECOVERY_KEY_LEN + usize::from(threshold > 1);
     if share.len() != expected_len {
         let actual_len = share.len();

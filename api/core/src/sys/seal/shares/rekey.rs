@@ -5,9 +5,7 @@
 //! Invariants
 //! - One command replaces the old key with the new one, so either the old or the new shares are valid.
 //! - With `require_verification`, that command waits until a threshold of new shares has been submitted, so they cannot be lost before they become valid.
-//! - The new key is in the leader's memory only until then, and is never in a response.
-//!
-//! Source: the recorded responses in `api/tests/vectors`.
+//! - Until then the new key is only in the leader's memory. A response contains only its shares; with a threshold of one, the single share is the key itself.
 
 use std::collections::BTreeMap;
 
@@ -33,13 +31,14 @@ use crate::{
     sys::Sys,
 };
 
+/// The path prefixes of these endpoints.
 pub(super) const PATHS: &[&str] = &[
     "sys/rotate/recovery/",
     "sys/rotate/root/",
     "sys/rekey-recovery-key/",
     "sys/rekey/",
 ];
-/// How often a key replacement is attempted if it conflicts with a concurrent change of the seal data.
+/// How many times a key replacement is tried if it conflicts with a concurrent change of the seal keys or the barrier keys.
 const MAX_CONFLICT_ATTEMPTS: usize = 8;
 
 // Submitting a share is not idempotent: if a rejected share were submitted again, it would become the first of the next set.
@@ -109,6 +108,7 @@ fn is_legacy_path(path: &str) -> bool {
     path.starts_with("rekey")
 }
 
+/// Determines what the request's path replaces. With auto-unseal (`recovery_seal`), a path with `recovery` replaces the recovery key and any other the root key. With unseal keys, only the latter paths work, and replace the unseal key.
 fn rekey_context(cx: SysContext<'_>) -> Result<RekeyContext<'_>, Failure> {
     let path = cx.request.path;
     let status = cx.engine.node.seal_status();
@@ -132,7 +132,7 @@ fn rekey_context(cx: SysContext<'_>) -> Result<RekeyContext<'_>, Failure> {
     })
 }
 
-/// Builds the response, with an envelope on the newer paths and without one on the legacy paths.
+/// Builds the response: `response` is under `data` on OpenBao's paths, and at the top level on Vault's older ones.
 fn rekey_response<T: Serialize + JsonSchema + Send + 'static>(
     cx: SysContext<'_>,
     response: T,
@@ -279,7 +279,7 @@ async fn start_rekey(cx: SysContext<'_>, params: StartRekeyRequest) -> Result<Re
         RekeyTarget::RootKey => params.into_root_key_rekey()?,
     };
 
-    // Generating the first shares requires `sudo`, because their holder can generate root tokens.
+    // A cluster can be initialized without recovery shares (threshold 0). Generating the first ones requires `sudo`, because their holder can generate root tokens.
     let has_sudo = cx
         .request
         .rights
@@ -462,6 +462,7 @@ async fn old_unseal_key_warnings(cx: SysContext<'_>) -> Vec<String> {
 struct IssuedShares {
     /// The new shares, PGP-encrypted if the rekey has PGP keys.
     keys: Vec<Zeroizing<Vec<u8>>>,
+    /// The new key, if it becomes active only after its shares are verified.
     unverified: Option<UnverifiedKey>,
 }
 
@@ -511,7 +512,7 @@ pub(in crate::sys) async fn encrypt_shares_with_pgp(
         let text = Zeroizing::new(hex::encode(&share));
         key.encrypt(text.as_bytes()).map(Zeroizing::new)
     });
-    // Use background work, which is never rejected: after initialization, these are the only copies.
+    // Unlike a request's job, a background job is not rejected when the CPU pool is full. After initialization, these are the only copies of the shares.
     run_background(move || encrypted.collect()).await?
 }
 
