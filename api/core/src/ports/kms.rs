@@ -46,7 +46,7 @@ pub struct KmsPublicKey {
 /// The HSMs that hold managed keys. An error has status 400 if it needs intervention, and 503 if a later retry may succeed.
 #[async_trait]
 pub trait Kms: Send + Sync {
-    /// Logs in with a PIN that may be wrong, and finds the key. With `generate`, generates a key of `key_type` if there is none.
+    /// Logs in with a PIN that has not been verified yet, and finds the key. With `generate`, generates a key of `key_type` if there is none.
     async fn register(
         &self,
         key: &KmsKey,

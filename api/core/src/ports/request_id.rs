@@ -3,7 +3,7 @@
 //! Invariants
 //! - A command is applied at most once per ID, so each command of a request has its own ID. It is derived from the request's ID, so a retry on any node derives the same command IDs.
 //! - An ID carries the log index at which the request was first seen. The log rejects a command that arrives so long after that index that the record of an earlier copy may have been dropped.
-//! - All IDs of a request share one flag, which shows at the end of the request whether any of its commands changed the state.
+//! - All IDs that are derived from a request's ID share one flag, which shows at the end of the request whether a command with any of them was committed.
 
 use std::{
     fmt,
@@ -57,7 +57,7 @@ impl RequestId {
         )
     }
 
-    /// Generates an ID for a change that does not come from a request.
+    /// Generates an ID that belongs to no request, for a command that is never sent again under the same ID.
     #[must_use]
     pub fn random() -> Self {
         // No earlier copy exists, so the command can never arrive too late.

@@ -6,7 +6,7 @@ use serde::Serialize;
 #[allow(deprecated)]
 pub use crate::compat::ports_restore::*;
 
-/// Response header with one warning of a restore, whose 204 has no body.
+/// The response header that carries a warning of a restore, because its 204 response has no body.
 pub const WARNING_HEADER: &str = "x-strongroom-warning";
 
 /// How a snapshot is restored.
@@ -14,7 +14,7 @@ pub const WARNING_HEADER: &str = "x-strongroom-warning";
 pub struct RestoreOptions {
     /// Creates a cluster on an uninitialized node. The request was not authenticated, so any other node must reject it.
     pub creates_cluster: bool,
-    /// Accepts checksums that this cluster has not sealed, and members that cannot be queried.
+    /// Accepts checksums that this cluster's seal key did not encrypt, and members that cannot be queried.
     pub force: bool,
     /// Runs the checks and changes nothing.
     pub verify_only: bool,

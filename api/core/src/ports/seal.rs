@@ -189,13 +189,13 @@ pub struct ShamirConfig {
 pub struct NewShares {
     /// The key that the shares reconstruct.
     pub key: Zeroizing<Vec<u8>>,
-    /// The shares, in Vault's layout (y…, x).
+    /// The shares, in Vault's layout: one y value for each byte of the key, then the x coordinate.
     pub shares: Vec<Zeroizing<Vec<u8>>>,
 }
 
 /// The secrets that `sys/init` returns exactly once. Zeroized on drop.
 pub struct InitResult {
-    /// Shares of the recovery key, or of the unseal key if operators unseal the nodes; in Vault's layout (y…, x).
+    /// Shares of the recovery key, or of the unseal key if operators unseal the nodes. They have the layout of [`NewShares::shares`].
     pub recovery_keys: Vec<Zeroizing<Vec<u8>>>,
     /// Shares of the break-glass key, if one was requested.
     pub break_glass_keys: Vec<Zeroizing<Vec<u8>>>,

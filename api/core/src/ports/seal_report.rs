@@ -14,7 +14,7 @@ pub enum OuterEncryption {
     Envelope,
     /// An envelope for a value that the seal key cannot encrypt in one call: the key is RSA, or the value is too long.
     EnvelopeOnly,
-    /// The seal key itself, in a single call to the seal.
+    /// The seal key itself, which encrypted the whole value in a single call, as for the root key, the keyring and root tokens.
     Whole,
     /// The seal key itself, in chunks: direct seal wrap.
     Direct,
@@ -27,7 +27,7 @@ pub struct ValueHeader {
     pub outer: OuterEncryption,
     /// The version of the seal key; for [`OuterEncryption::Barrier`], the key term.
     pub version: u32,
-    /// A bit mask of the parts that wrapped the value. Bit `n` stands for the `n`th encryption key of that version in [`SealInventory::keys`].
+    /// A bit mask of the seals whose keys (the parts of that version) wrapped the value. Bit `n` stands for the `n`th encryption key of that version in [`SealInventory::keys`].
     pub parts: u8,
 }
 

@@ -14,7 +14,7 @@ pub trait SealWrap: Send + Sync + 'static {
     async fn wrap(&self, path: &str, barrier_ciphertext: &[u8]) -> Result<Vec<u8>, BarrierError>;
     /// Returns the barrier ciphertext in an envelope that [`SealWrap::wrap`] created for the same `path`. Any other input fails with `Damaged`.
     async fn unwrap(&self, path: &str, envelope: &[u8]) -> Result<Bytes, BarrierError>;
-    /// Encrypts barrier ciphertext in the HSM itself, bound to `path`. Only for short values.
+    /// Encrypts barrier ciphertext in the HSM itself, in one call, bound to `path`. Only for short values, such as root tokens. An RSA key wraps a data key for this value alone instead.
     async fn hsm_seal(
         &self,
         path: &str,
@@ -22,7 +22,7 @@ pub trait SealWrap: Send + Sync + 'static {
     ) -> Result<Vec<u8>, BarrierError>;
     /// Decrypts, in the HSM, a result of [`SealWrap::hsm_seal`] for the same `path`, and returns the barrier ciphertext. Any other input fails with `Damaged`.
     async fn hsm_open(&self, path: &str, sealed: &[u8]) -> Result<Bytes, BarrierError>;
-    /// Encrypts barrier ciphertext of any length in the HSM itself, bound to `path`.
+    /// Direct seal wrap: encrypts barrier ciphertext of any length in the HSM itself, in chunks, bound to `path`.
     async fn wrap_direct(
         &self,
         _path: &str,
@@ -46,7 +46,7 @@ pub trait SealWrap: Send + Sync + 'static {
     }
     /// The seal key version in the header of `stored`, or `None` if it is not seal-wrapped. Does not call the HSM.
     fn wrapped_by(&self, stored: &[u8]) -> Option<u32>;
-    /// Whether `stored` was wrapped while one of several seals was unavailable. Does not call the HSM.
+    /// Whether `stored` is partly wrapped: one of several seals was unavailable when it was written, and so cannot decrypt it. Does not call the HSM.
     fn is_partial(&self, _stored: &[u8]) -> bool {
         false
     }

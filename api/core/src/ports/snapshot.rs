@@ -6,7 +6,7 @@ pub enum SnapshotError {
     /// The uploaded snapshot cannot be restored. The message is for the caller. Nothing has changed.
     #[error("{0}")]
     BadSnapshot(String),
-    /// The snapshot's checksums were not sealed by this cluster's HSM key. Nothing has changed.
+    /// The snapshot's checksums were not encrypted by this cluster's seal key. Nothing has changed.
     #[error(
         "could not verify hash file: the snapshot may be protected by another seal key; \
          snapshot-force skips this check"

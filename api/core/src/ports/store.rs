@@ -1,4 +1,4 @@
-//! The replicated key space. A [`Store`] sees only ciphertext and encrypted names.
+//! The replicated key space. A [`Store`] sees only what is written to disk: ciphertext under encrypted names, apart from the few plaintext records that a node reads before it is unsealed.
 
 use std::{fmt, ops::ControlFlow, time::Instant};
 
@@ -31,13 +31,13 @@ pub enum Precondition {
 pub struct StoredBatch {
     /// The idempotency key: a batch with this ID is applied at most once, however often it is sent. A batch whose ID is all zeros is applied every time.
     pub request_id: [u8; 16],
-    /// A log index that was committed when the request was first seen. The batch is rejected if it arrives so long after this index that the record of an earlier copy may have been dropped.
+    /// A log index, not a time: the commit index when the request was first seen. The batch is rejected if it arrives so long after this index that the record of an earlier copy may have been dropped.
     pub seen_at: u64,
     /// The preconditions. If any fails, the whole batch is rejected.
     pub checks: Vec<(Vec<u8>, Precondition)>,
     /// Keys and their new values.
     pub puts: Vec<(Vec<u8>, Bytes)>,
-    /// Keys to remove; removing an absent key is not an error.
+    /// Keys to remove, after all `puts` are applied. Removing an absent key is not an error.
     pub deletes: Vec<Vec<u8>>,
     /// The encrypted response to the request, or empty for none. If the batch is applied, the response is retained for as long as the request ID.
     pub answer: Bytes,
@@ -104,7 +104,7 @@ pub enum StoreError {
     /// Nothing was written: a precondition of the batch failed.
     #[error("a precondition of the write failed")]
     CheckFailed,
-    /// Nothing was written or read: a restore has replaced all data, including the keys that this store was opened with.
+    /// Nothing was written or read: a restore has replaced all data, including the keyring that this store was opened with.
     #[error("the data has just been replaced by a snapshot restore")]
     Superseded,
     /// Nothing was written: on a DR secondary, only replication may change that value.
@@ -185,7 +185,7 @@ pub trait Store: Send + Sync + 'static {
         usize::MAX
     }
 
-    /// The idempotency record of this request ID in this node's applied state. On a leader, `None` means that there is no such batch, or that it is in flight on this node.
+    /// The idempotency record of this request ID in this node's applied state. On a leader, `None` means that there is no such batch, that it is in flight on this node, or that its record is too old and was dropped.
     async fn outcome(&self, request_id: [u8; 16]) -> Result<Option<IdempotencyRecord>, StoreError>;
 
     /// The log indexes and responses of up to `limit` idempotency records after `index`, in order. A response may be empty.
@@ -203,7 +203,7 @@ pub trait Store: Send + Sync + 'static {
         Ok(self.get(key).await?.map(|stored| stored.mod_index))
     }
 
-    /// Hints that the store need not cache the value under `key`: the caller caches it, and will only call [`Store::mod_index`].
+    /// Hints that the store can evict the value under `key` from its cache: the caller caches it, and will only call [`Store::mod_index`].
     fn release(&self, key: &[u8]);
 
     /// Like [`Store::commit`], but works on any node: a follower forwards the batch to the leader.

@@ -14,7 +14,7 @@ pub struct FeatureLevels {
 pub struct MemberLevels {
     /// The `node_id` of the member.
     pub node_id: String,
-    /// The software version that the member last announced.
+    /// The software version that the member last reported.
     pub version: String,
     /// The levels that the member reported, or `None` if it did not respond.
     pub levels: Option<ReportedLevels>,
@@ -27,7 +27,7 @@ pub struct ReportedLevels {
     pub min: u32,
     /// The highest level that it supports.
     pub max: u32,
-    /// The level on record in its data directory.
+    /// The active level as the member has recorded it in its data directory (`node.json`).
     pub recorded: u32,
 }
 

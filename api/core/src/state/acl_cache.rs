@@ -1,4 +1,4 @@
-//! A cache of compiled ACLs. Each entry records the rows that it was compiled from, so a change to any other policy, entity or group leaves it valid.
+//! A cache of compiled ACLs. Each entry records the stored keys that it was compiled from, so a change to any other policy, entity or group leaves it valid.
 //!
 //! Invariants
 //! - An entry is used only after its [`AclSources`] have been compared with storage, so entries never need to be invalidated.
@@ -36,7 +36,7 @@ impl AclSources {
         }
     }
 
-    /// Whether the rows that were found have not been written since. If so, they were the same at every moment in between.
+    /// Whether the keys that were found have not been written since. If so, their values were the same at every moment in between.
     pub(super) async fn are_unchanged(&self, storage: &Storage) -> Result<bool, StorageError> {
         for (key, index) in &self.present {
             if storage.mod_index(key).await? != Some(*index) {
@@ -46,7 +46,7 @@ impl AclSources {
         Ok(true)
     }
 
-    /// Whether the rows that were not found are absent now. They may have existed in between.
+    /// Whether the keys that were not found are absent now. They may have existed in between.
     pub(super) async fn are_still_absent(&self, storage: &Storage) -> Result<bool, StorageError> {
         for key in &self.absent {
             if storage.mod_index(key).await?.is_some() {

@@ -100,6 +100,7 @@ pub(crate) struct AttemptSlotState<Params> {
 
 pub(crate) struct OperatorAttempt<Params> {
     pub(crate) collected_shares: ShareCollection,
+    /// Whether the attempt was started with a token.
     pub(crate) is_authenticated: bool,
     /// When the attempt was started or last received a share.
     pub(crate) last_activity_at: Instant,
@@ -128,7 +129,9 @@ pub(crate) struct RekeyParams {
     pub(crate) shamir_config: ShamirConfig,
     /// One for each share, or none.
     pub(crate) pgp_keys: Vec<PgpKey>,
+    /// Whether the PGP-encrypted shares are also stored, so that operators can retrieve them later.
     pub(crate) backup: bool,
+    /// Whether operators must submit a threshold of the new shares before the new key takes effect.
     pub(crate) require_verification: bool,
     pub(crate) unverified_key: Option<UnverifiedKey>,
 }

@@ -1,6 +1,6 @@
-//! Limits how many requests without a valid token a node audits. Any client can send those, and a full audit device stops the node.
+//! Limits how many requests without a valid token a node audits. Any client can send those, and a node whose audit devices have filled their disk rejects every request.
 //!
-//! Each client address has a budget of its own, so that one address cannot hide the others.
+//! Each client address (for IPv6, each /64 network) has a budget of its own, so that one address cannot use up the node's budget and hide the others.
 
 use std::{
     collections::HashMap,

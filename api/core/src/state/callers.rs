@@ -23,9 +23,9 @@ use crate::{
     storage::{Batch, Storage, StorageError},
 };
 
-/// How often loading a token's policies is attempted while concurrent changes interfere.
+/// The maximum number of attempts to load a token's policies while concurrent changes interfere.
 const MAX_ATTEMPTS: usize = 16;
-/// The maximum number of group rows with individual preconditions in a login's batch. That many take a third of the default `max_entry_size`.
+/// The maximum number of group records with individual preconditions in a login's batch. That many take a third of the default `max_entry_size`.
 const MAX_GROUP_CONDITIONS: usize = 1536;
 
 impl Core {
@@ -95,7 +95,7 @@ impl Core {
         let mut cached_acl = policies.acls.get(&cache_key);
 
         for _ in 0..MAX_ATTEMPTS {
-            // Reads are consistent only if nothing changed between them. Rows that exist prove that by their own log indexes, so a token with many groups does not have to outrun a stream of unrelated changes.
+            // The reads are consistent only if nothing changed between them. Records that exist prove that by their own log indexes, so a token with many groups is not recompiled after every unrelated change.
             let version = policies.version(storage).await?;
             let mounts = self.mounts().current(storage).await?;
             let Some(until_ms) = ancestors_valid_until_ms(storage, &mounts, entry, now_ms).await?
@@ -225,7 +225,7 @@ impl Core {
         Ok(batch)
     }
 
-    /// Returns the caller that `token` authenticates, or `None` if it is not valid. Linearize first.
+    /// Returns the caller that `token` authenticates, or `None` if it is not valid. Reads this node's state, so call [`Storage::linearize`] first.
     pub(crate) async fn authenticate_token(
         &self,
         token: &str,
@@ -253,7 +253,7 @@ impl Core {
     }
 }
 
-/// The earliest expiry time of the token's ancestors, or 0 if none expires. `None` if an ancestor or the token's namespace is gone.
+/// The earliest expiry time of the token's ancestors, or 0 if none expires. `None` if an ancestor has expired or was revoked, the token's namespace is gone or being deleted, or an import has invalidated the token.
 async fn ancestors_valid_until_ms(
     storage: &Storage,
     mounts: &MountTable,

@@ -163,12 +163,12 @@ impl Core {
         &self.policies
     }
 
-    /// Serializes requests that keep conflicting with one another.
+    /// Makes requests that keep conflicting with one another run one at a time.
     pub(crate) async fn conflict_lock(&self) -> MutexGuard<'_, ()> {
         self.conflict_lock.lock().await
     }
 
-    /// Serializes the commits of token uses, so that concurrent ones do not waste log entries.
+    /// Makes the commits that count a use of a token with `num_uses` run one at a time, so that concurrent ones do not waste log entries.
     pub(crate) async fn token_use_lock(&self) -> MutexGuard<'_, ()> {
         self.token_use_lock.lock().await
     }

@@ -1,7 +1,9 @@
 //! A token's effective policies: its own and its entity's, compiled and cached until one of them changes.
 //!
+//! The *policy version* is the log index of the last write of [`POLICY_VERSION_PATH`]. Bumping it, which means writing that key, invalidates the effective policies that are cached with tokens on every node.
+//!
 //! Invariants
-//! - Every batch that changes a policy, an entity or a group, or revokes a token with children, also writes [`POLICY_VERSION_PATH`]. Derived data is used only while that row's log index is unchanged, which costs one lookup per request, whatever the number of policies. After a change, an ACL is recompiled only if a row that it was compiled from has changed (`acl_cache.rs`).
+//! - Every batch that changes a policy, an entity or a group, or revokes a token with children, also bumps the policy version. Cached effective policies are used only while it is unchanged, which costs one lookup per request, whatever the number of policies. After a change, an ACL is recompiled only if a record that it was compiled from has changed (`acl_cache.rs`).
 
 use std::{
     collections::HashMap,
@@ -49,7 +51,7 @@ pub(crate) struct EffectivePolicies {
 }
 
 impl EffectivePolicies {
-    /// The policies of a root token, which no change affects.
+    /// The policies of a root token that has no parent and no entity, which no change affects.
     pub(super) fn root() -> Arc<Self> {
         static ROOT_POLICIES: LazyLock<Arc<EffectivePolicies>> = LazyLock::new(|| {
             Arc::new(EffectivePolicies {
@@ -121,7 +123,7 @@ impl PolicyCache {
         Ok(storage.mod_index(key).await?.unwrap_or_default())
     }
 
-    /// Reads a policy, also under other case foldings of `name`. Different software versions may have stored the name and the policy in different forms, and a `deny` must hold even then.
+    /// Reads a policy, also under the other lowercase forms of `name` (see [`case`]). Different software versions may have stored the token's policy name and the policy in different forms, and a `deny` must hold even then.
     pub(super) async fn read_policy(
         &self,
         storage: &Storage,

@@ -1,7 +1,7 @@
 //! The state of an import from Vault or OpenBao, and what the cluster may do in each phase.
 //!
 //! Invariants
-//! - [`ImportState`] is stored with the mount table, so every request sees the phase as of the same moment as the mounts.
+//! - [`ImportState`] is loaded with the mount table and changes its version, so every request sees the phase as of the same moment as the mounts.
 //! - [`ImportPhase::Active`] is final.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,8 +19,9 @@ pub(crate) enum ImportPhase {
     Loading,
     /// The data is being removed, and no clients are served.
     Discarding,
-    /// A rehearsal: the cluster serves clients, but changes no external system and rotates no key.
+    /// The data is complete, but the import is not activated (a "rehearsal"): the cluster serves clients, but changes no external system and rotates no key. The import can still be discarded.
     Loaded,
+    /// An operator has activated the import: the cluster has taken over from the source cluster.
     Active,
 }
 
@@ -41,7 +42,7 @@ pub(crate) struct ImportState {
     pub(crate) batches: u64,
     pub(crate) items: u64,
     pub(crate) warnings: Vec<String>,
-    /// IDs of the tokens that a discard keeps.
+    /// The salted IDs of the root tokens that stay valid if the import is discarded.
     pub(crate) root_tokens: BTreeSet<String>,
     /// The salts of the audit devices that the import has enabled, by path.
     pub(crate) enabled_devices: BTreeMap<String, Secret>,
@@ -61,7 +62,7 @@ impl ImportState {
         matches!(self.phase, ImportPhase::Loading | ImportPhase::Discarding)
     }
 
-    /// Whether external systems must not be changed, because the source cluster may still manage them.
+    /// Whether there is an import that is not activated. External systems must then not be changed, because the source cluster may still manage them.
     pub(crate) fn is_paused(&self) -> bool {
         !matches!(self.phase, ImportPhase::None | ImportPhase::Active)
     }
@@ -79,7 +80,7 @@ impl ImportState {
         ))
     }
 
-    /// Fails while the cluster [is paused](ImportState::is_paused). The status is 400 rather than 503, because a retry would not help.
+    /// Fails while an import [is not activated](ImportState::is_unactivated). The status is 400 rather than 503, because a retry would not help.
     pub(crate) fn require_unpaused(&self) -> Result<(), Failure> {
         if !self.is_paused() {
             return Ok(());

@@ -180,6 +180,7 @@ fn parse_number(text: &str) -> Option<u64> {
 pub(crate) struct ManagedKeyRecord {
     pub(crate) id: String,
     pub(crate) settings: ManagedKeySettings,
+    /// What identified the key in the HSM when it was registered: its public key, or the fingerprint of an AES key.
     pub(crate) public: KmsPublicKey,
     /// Whether the request set `force_rw_session`, even to `false`: Terraform distinguishes that from an omitted setting. `None` if the record was written at feature level 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -364,7 +365,7 @@ impl ManagedKeyCipher for ManagedKeyHandle {
     }
 }
 
-/// Hides the cause from the client: it names HSM tokens and files, and even unauthenticated requests, such as for a CRL, can use a managed key.
+/// Hides the cause from the client: it names HSM tokens and files, and even unauthenticated requests, such as for a CRL, can use a managed key. `operation` names the test endpoint that shows the cause.
 fn unavailable_error(error: &Failure, operation: &str) -> Failure {
     tracing::debug!(%error, "a managed key operation failed");
     hsm_outage::record_failure(format!(

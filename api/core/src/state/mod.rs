@@ -2,9 +2,9 @@
 //!
 //! Each layer uses only those before it:
 //! 1. The settings that the mount table holds besides mounts: `namespaces`, `quotas`, `web`, `import_state`.
-//! 2. Records and caches, which take the storage: `mounts`, `effective_policies`, `token`, `leases`, and `mount_rows`, the engines' view of storage.
+//! 2. Records and caches, whose functions take a `Storage`: `mounts`, `effective_policies`, `token`, `leases`, and `mount_storage`, the engines' view of storage.
 //! 3. `core`, which owns the caches.
-//! 4. Operations that take the core: `callers`, `managed_keys`, `engine_call`, `revocation`, `import`, `usage`.
+//! 4. Operations that take a `Core`: `callers`, `managed_keys`, `engine_call`, `revocation`, `import`, `usage`.
 
 mod acl_cache;
 pub(crate) mod attempts;

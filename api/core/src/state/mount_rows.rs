@@ -29,6 +29,7 @@ pub(crate) struct MountRows<'a> {
     early_commit: Option<&'a EarlyCommit<'a>>,
     /// The stored keys of the paths read so far. `Some` only for a request that is expected to write.
     stored_keys: Option<Mutex<StoredKeyMemo>>,
+    /// Whether there is an import that is not activated.
     is_rehearsal: bool,
 }
 
@@ -45,13 +46,13 @@ impl<'a> MountRows<'a> {
         }
     }
 
-    /// Sets the result of [`StorageView::is_import_rehearsal`].
+    /// Sets whether there is an import that is not activated, which is the result of [`StorageView::is_import_rehearsal`].
     pub(crate) fn with_rehearsal(mut self, is_rehearsal: bool) -> Self {
         self.is_rehearsal = is_rehearsal;
         self
     }
 
-    /// Prepares the view for a request that is expected to write; see [`MountRows::new_batch`].
+    /// Prepares the view for a request that is expected to write; see [`MountStorage::new_batch`].
     pub(crate) fn for_write(mut self) -> Self {
         self.stored_keys = Some(Mutex::default());
         self
@@ -70,7 +71,7 @@ impl<'a> MountRows<'a> {
         Some(stored_keys.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The reads of a writing transaction become preconditions through [`to_batch`], and all other reads through the storage's guard.
+    /// Records a read. The reads of a writing transaction become preconditions through [`to_batch`], so only their stored keys are remembered here. Any other read joins the read set of a follower's write; see [`Storage::record_read`].
     fn record_read(
         &self,
         path: String,
@@ -83,7 +84,7 @@ impl<'a> MountRows<'a> {
         }
     }
 
-    /// Fails on a follower. Used for reads that cannot be expressed as a precondition of the command.
+    /// Fails in a write that a follower executes, which is then forwarded to the leader. For reads that cannot be expressed as a precondition of the command.
     fn require_leader(&self) -> Result<(), ApiError> {
         if self.storage.is_guarded() {
             return Err(ApiError::NotLeader);
@@ -103,13 +104,14 @@ impl<'a> MountRows<'a> {
         Ok(self.storage.list(&self.full_folder_path(folder)).await?)
     }
 
+    /// Reads the record at `path`, and extracts its label: the text that a listing shows for it instead of its stored name.
     async fn read_label(&self, path: String, label: LabelFn) -> Result<Option<String>, ApiError> {
         let stored = self.get(&path, false).await?;
         let label = stored.map(|stored| label(&stored.value)).transpose();
         Ok(label.map_err(StorageError::Malformed)?)
     }
 
-    /// Reads a value that lacks the mount's current layer. That is allowed only if the mount once had the other seal wrap mode, or was changed after this request read the mount table.
+    /// Reads a value that lacks the mount's current layer. If the layer has changed since this request read the mount table, any layer is accepted. Otherwise only the other form of seal wrap (envelope or direct) is, and only if the mount's seal wrap was ever changed.
     async fn read_after_layer_change(
         &self,
         path: &str,
@@ -155,6 +157,7 @@ impl<'a> MountRows<'a> {
 #[async_trait]
 impl StorageView for MountRows<'_> {
     async fn get(&self, path: &str, wrapped: bool) -> Result<Option<StoredValue>, ApiError> {
+        // The stored bytes decide the layer (`None`) if the barrier is all that the value needs, or if the mount once stored its secrets without seal wrap.
         let seal_wrap_change = self.mount.seal_wrap_changed;
         let is_required = seal_wrap_change.is_none_or(|change| change.always_wrapped);
         let expected_layer = self.layer(wrapped);
@@ -164,7 +167,7 @@ impl StorageView for MountRows<'_> {
             None
         };
 
-        // A cubbyhole may hold the wrapped response of an uncached mount.
+        // A cubbyhole may hold the wrapped response of a mount with uncached direct seal wrap.
         let is_cached = self.data_layer.is_cached() && self.mount.kind != "cubbyhole";
         let path = self.full_path(path);
         let key = self.storage.stored_key(&path)?;
@@ -233,7 +236,7 @@ impl StorageView for MountRows<'_> {
     }
 
     async fn list_versioned(&self, folder: &str) -> Result<Vec<String>, ApiError> {
-        // Older software changes a folder without updating the folder's version.
+        // Below this level, a node may change a folder without updating the folder's version, so that version cannot stand for the listing in a precondition.
         if self.feature_level() < Feature::FolderVersions.level() {
             self.require_leader()?;
         }
@@ -298,13 +301,13 @@ pub(crate) fn to_batch(rows: &MountRows<'_>, changes: ReadWriteSet) -> Batch {
         _ => false,
     };
     if !are_paths_distinct {
-        // Keep only the last write to each path: a command applies deletes last, whatever their position.
+        // Keep only the last write to each path: a batch's deletions are applied after its puts (`StoredBatch::deletes`), whatever order the handler wrote them in.
         let mut seen_paths = HashSet::new();
         writes.reverse();
         writes.retain(|write| seen_paths.insert(write.path.clone()));
     }
 
-    // Without this precondition, a conversion after a change of the mount's layer could miss these writes. A follower's guard already has it.
+    // Without this precondition, a conversion after a change of the mount's layer could miss these writes. A follower's write needs none: it is conditional on the whole mount table.
     let has_secrets = writes
         .iter()
         .any(|write| write.wrapped && write.value.is_some());

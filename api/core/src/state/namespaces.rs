@@ -73,7 +73,7 @@ impl Namespace {
         &self.path
     }
 
-    /// The name of the top-level namespace that is or contains this one, or `None` for the root. Limits apply per tenant, because a tenant can create more namespaces below its own.
+    /// The tenant: the name of the top-level namespace that is or contains this one, or `None` for the root. Limits apply per tenant, because a tenant can create more namespaces below its own.
     pub(crate) fn tenant(&self) -> Option<&str> {
         self.path.split_once('/').map(|(name, _)| name)
     }

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - If several quotas match a path, only the most specific one applies.
-//! - A quota never blocks requests that change quotas.
+//! - A rate limit quota never blocks requests that manage quotas.
 
 use std::{
     collections::BTreeMap,

@@ -25,8 +25,11 @@ use crate::message::rate_limit_decision::RateLimitDecision;
 #[serde(default)]
 pub(crate) struct Quotas {
     pub(crate) config: QuotaConfig,
+    /// The rate limit quotas, by name.
     pub(crate) rates: BTreeMap<String, RateLimitQuota>,
+    /// The lease count quotas, by name.
     pub(crate) counts: BTreeMap<String, LeaseCountQuota>,
+    /// This node's counters and lookup indexes, which are not stored.
     #[serde(skip)]
     pub(super) counted: QuotaCounters,
 }
@@ -76,7 +79,7 @@ impl Default for QuotaConfig {
 pub(crate) struct QuotaScope {
     #[serde(default, skip_serializing_if = "Namespace::is_root")]
     pub(crate) namespace: Namespace,
-    /// The accessor of the mount, so that its quotas follow a remount and end with the mount. Empty for the whole namespace.
+    /// The accessor of the mount, so that its quotas follow a remount and stop applying when the mount is disabled. Empty for the whole namespace.
     pub(crate) mount: String,
     /// The path relative to the mount. A trailing `*` matches a prefix, and an empty path matches everything.
     pub(crate) inside: String,

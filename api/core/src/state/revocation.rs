@@ -1,8 +1,8 @@
 //! Executes pending revocations: revokes the secrets of leases that have expired or were revoked.
 //!
 //! Invariants
-//! - A pending revocation remains until its engine reports success, or an operator forces its removal.
-//! - A failed revocation blocks no others. It is retried automatically, with exponential backoff.
+//! - A pending revocation remains until its engine reports success, an operator forces its removal, or its mount no longer exists.
+//! - A rejected revocation blocks no others, and is retried with exponential backoff. An unreachable external system delays only the revocations in its own queue.
 
 use std::{
     pin::pin,
@@ -33,7 +33,7 @@ use crate::{
 
 /// The number of revocations of one mount that run concurrently.
 const CONCURRENT_REVOCATIONS: usize = 8;
-/// How often a revocation is attempted while concurrent changes to the mount's data interfere.
+/// The maximum number of attempts at a revocation while concurrent changes to the mount's data interfere.
 const MAX_ATTEMPTS: usize = 8;
 /// The delay before the second attempt. It doubles with each attempt, up to [`MAX_BACKOFF`].
 const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
@@ -66,7 +66,7 @@ pub(crate) async fn attempt_revocation(
     deadline: Instant,
 ) -> Result<RevocationOutcome, ApiError> {
     let storage = core.storage();
-    // A paused import does not count as a failed attempt, and must not let a forced revocation drop the record.
+    // Nothing is revoked while an import is not activated. That does not count as a failed attempt, and must not let a forced revocation drop the record.
     let mounts = core.mounts().current(storage).await?;
     mounts.import.1.require_unpaused()?;
 
@@ -246,7 +246,7 @@ async fn commit(storage: &Storage, batch: Batch, deadline: Instant) -> Result<()
     Ok(())
 }
 
-/// Runs the due revocations of a queue, `<mount UUID>/<external system>`, concurrently. Stops if that system is unreachable; the rest stay due. With `is_probe`, attempts just one of them to check whether the system responds again.
+/// Runs the due revocations of a queue, `<mount UUID>/<external system>`, concurrently. Returns `Unreachable` and stops if that system is unreachable; the rest stay due. Otherwise returns `Revoked`, even if some were rejected. With `is_probe`, attempts just one of them to check whether the system responds again.
 pub(crate) async fn revoke_due(
     core: &Core,
     queue: &str,
@@ -305,7 +305,7 @@ async fn revoke_concurrently(
     let mut conflicted = Vec::new();
     loop {
         let (queue_path, outcome) = match attempts.next().await {
-            // Revocations that write the same row, such as certificates and their CRL, conflict. They run one at a time at the end.
+            // Revocations that write the same record, such as the CRL of their certificates, conflict. They run one at a time at the end.
             Some((queue_path, Err(ApiError::Overtaken))) => {
                 conflicted.push(queue_path);
                 continue;

@@ -1,4 +1,4 @@
-//! Where a wrapped response is stored, and which layer it has: that of the mount that produced it.
+//! Response wrapping: where a wrapped response is stored, and which encryption layer it has: that of the mount that produced it.
 //!
 //! Invariants
 //! - The wrapping token identifies that mount by its UUID, because the creation path may have only passed the response on, as `sys/mfa/validate` does. For a token without the UUID, the creation path decides.
@@ -57,7 +57,7 @@ impl ResponseOrigin {
     }
 }
 
-/// Whether wrapped responses may have seal wrap. Earlier versions unwrap only those without it.
+/// Whether wrapped responses may have seal wrap. Versions below this feature level can read only those without it.
 pub(crate) fn may_have_seal_wrap(storage: &Storage) -> bool {
     storage.feature_level() >= Feature::SealWrappedResponses.level()
 }

@@ -10,13 +10,13 @@ use zeroize::Zeroizing;
 use super::{Layer, LayerSource, ReencryptedValue, local::is_cluster_local};
 use crate::ports::{Barrier, BarrierError, Precondition, RequestId, SealWrap, StoredBatch};
 
-/// A marker that every command writes if it has a value that one of several seals has not wrapped. Only its log index matters.
+/// A marker that a command writes if it has a partly wrapped value: one that was wrapped while one of several seals was unavailable. Only the marker's log index matters, which tells the leader that a rewrap is needed.
 pub const PARTLY_WRAPPED: &str = "sys/partly-wrapped";
 
 /// The number of concurrent HSM calls for the directly wrapped values of one command.
 const CONCURRENT_DIRECT_WRAPS: usize = 16;
 
-/// Changes to logical paths that are applied atomically.
+/// Changes to logical paths that are applied atomically. Deletions are applied after writes, whatever order they were added in.
 #[derive(Default)]
 pub struct Batch {
     checks: Vec<(String, Precondition)>,
@@ -92,7 +92,7 @@ impl Batch {
         self.stored_deletes.append(&mut other.stored_deletes);
     }
 
-    /// Adds preconditions and changes that are already encrypted, such as those of wrapped keys.
+    /// Adds preconditions and changes that are already in their stored form, such as those of the root key and the keyring.
     pub fn append_stored(&mut self, other: StoredBatch) {
         self.stored_checks.extend(other.checks);
         self.stored_puts.extend(other.puts);

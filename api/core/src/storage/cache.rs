@@ -1,4 +1,4 @@
-//! Caches of unwrapped and of parsed values. An entry is valid while its log index is the stored one.
+//! Caches of values with their seal wrap removed ("unwrapped"), and of parsed values. An entry is valid while its log index is the stored one.
 
 use std::{hash::Hash, sync::Arc};
 
@@ -10,7 +10,7 @@ use super::{Storage, StorageEntry, StorageError, pages::FolderIndexCache};
 
 /// The capacity of the cache of unwrapped values, which are still barrier-encrypted.
 pub(super) const UNWRAPPED_CACHE_BYTES: u64 = 32 << 20;
-/// The size from which the store is told not to cache a value that is cached here unwrapped.
+/// The size from which the store is told to evict a value that is cached here unwrapped.
 const MIN_RELEASE_BYTES: usize = 4 << 10;
 /// The capacity of the cache of parsed values.
 pub(super) const PARSED_CACHE_BYTES: u64 = 32 << 20;

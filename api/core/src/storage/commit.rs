@@ -27,12 +27,12 @@ static DELETE_TIMER: Timer = Timer::new(
 /// The total size of values at which a background job finishes its command, unless `max_entry_size` is low.
 const MAINTENANCE_BATCH_BYTES: usize = 256 << 10;
 
-/// The reads that a request on a follower is based on, and the outcome of its write.
+/// The reads that a request on a follower is based on, and the outcome of its write. They "guard" its command as preconditions; this is not a lock guard.
 #[derive(Debug, Default)]
 pub struct ReadSetGuard {
     /// Stored keys, each with the log index of its last write when it was read.
     read_set: Vec<(Vec<u8>, u64)>,
-    /// Later reads, outside the request's transaction.
+    /// The reads that were made later, outside the request's transaction.
     side_reads: Mutex<Vec<(Vec<u8>, Precondition)>>,
     /// Whether a value that was read had changed, so that nothing was written.
     has_conflict: AtomicBool,
@@ -69,12 +69,12 @@ impl ReadSetGuard {
 }
 
 impl Storage {
-    /// Whether this storage prepares a command on a node that need not be the leader; see [`Storage::guarded`].
+    /// Whether this storage turns its reads into preconditions of the command, because it prepares that on a node that need not be the leader; see [`Storage::guarded`].
     pub(crate) fn is_guarded(&self) -> bool {
         self.guard.is_some()
     }
 
-    /// On guarded storage, makes the command conditional on `key` still having this `mod_index`.
+    /// If this storage [tracks its read set](Storage::tracks_read_set), makes the command conditional on `key` still having this `mod_index`.
     pub(crate) fn record_read(&self, key: &[u8], mod_index: Option<u64>) {
         if let Some(guard) = &self.guard {
             let precondition = mod_index.map_or(Precondition::Absent, Precondition::ModIndex);
@@ -172,10 +172,10 @@ impl Storage {
             batch.check_stored(key, precondition);
         }
 
-        // Read these before anything is encrypted, because the keys may be replaced meanwhile.
+        // Read these before anything is encrypted, because the keys may be replaced meanwhile. The precondition makes the command fail if the stored keyring has changed.
         let seal_key_version = self.barrier.keys_in_use().seal_key;
         let keyring_precondition = self.barrier.condition();
-        // Check the role after taking the precondition: a node that has not seen a demotion yet has an outdated precondition.
+        // Check the DR role after taking the precondition: the role is in the keyring, so a node that has not seen a demotion yet has an outdated precondition.
         if self.barrier.dr_role().is_secondary() && batch.changes_replicated(&*self.barrier)? {
             return Err(StoreError::Secondary.into());
         }

@@ -3,10 +3,10 @@
 //! Callers pass logical paths (`core/mounts/…`), plaintext and a [`Layer`] per value. Reads return plaintext with the log index of its write, and writes are atomic batches.
 //!
 //! Invariants
-//! - The store receives only ciphertext under encrypted names.
-//! - The reader specifies the layer; the stored bytes never decide it. Otherwise an attacker who knows the barrier keys could strip the HSM's layer from a value by storing one without it.
+//! - Whatever is written by logical path reaches the store only as ciphertext under an encrypted name.
+//! - A reader that requires seal wrap specifies the layer, and the stored bytes then do not decide it. Otherwise an attacker who knows the barrier keys could strip the HSM's layer from a value by storing one without it. A reader that needs only the barrier's protection may accept any layer (`Storage::read`).
 //! - A cached value carries the log index of its write. Key and index identify one immutable value and are compared with storage on use, so an entry is never wrong and never needs to be invalidated. A cached absence is compared too.
-//! - Of a seal-wrapped value, only the barrier ciphertext is cached, and not even that for an uncached layer. Parsed values in the cache contain no secrets.
+//! - Of a seal-wrapped value, only the barrier ciphertext is cached, and not even that for uncached direct seal wrap. Parsed values are cached in plaintext, so callers use `Storage::get_parsed` only for values that need no seal wrap.
 
 mod batch;
 mod cache;
@@ -104,7 +104,7 @@ impl Storage {
         }
     }
 
-    /// The [feature level](strongroom_kit::feature) that writes may use. A node that lags has a lower one, which every node can read.
+    /// The [feature level](strongroom_kit::feature) that writes may use. A node that lags has a lower one, whose formats every node can read.
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         self.feature_level.load(Ordering::Relaxed)
@@ -178,7 +178,7 @@ impl Storage {
         Ok(stored)
     }
 
-    /// Like [`Storage::get`], given the stored `key` of `path`. Without a `layer`, any layer is accepted, for a reader that needs only the barrier's protection.
+    /// Like [`Storage::get`], given the stored `key` of `path`, but does not [record the read](Storage::record_read). Without a `layer`, the value's header decides it, for a reader that needs only the barrier's protection.
     pub(crate) async fn read(
         &self,
         path: &str,
@@ -189,7 +189,7 @@ impl Storage {
         self.read_with(path, key, layer, is_cached).await
     }
 
-    /// Like [`Storage::read`]. Unless `is_cached`, the seal unwraps the value on every read, and it is not cached.
+    /// Like [`Storage::read`]. Unless `may_cache`, the seal unwraps the value on every read, and it is not cached.
     pub(crate) async fn read_with(
         &self,
         path: &str,
@@ -267,7 +267,7 @@ impl Storage {
 }
 
 impl Storage {
-    /// Rejects a value wrapped by an older seal key, which the HSM uses while a restore checks a snapshot. No rewrap would revisit such a value.
+    /// Rejects a newly wrapped value if a seal key older than `seal_key_version` wrapped it, as happens while a restore checks a snapshot. No rewrap would revisit such a value.
     fn reject_older_seal_key(
         &self,
         wrapped: &[u8],

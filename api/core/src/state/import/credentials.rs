@@ -61,7 +61,7 @@ pub struct ImportedLease {
     pub id: String,
     /// The UUID of the mount that issued it.
     pub mount: String,
-    /// See [`strongroom_kit::Lease::system`].
+    /// The name of the external system that holds the credential; see [`strongroom_kit::Lease::system`].
     pub system: String,
     /// The token that it is revoked with.
     pub token: Option<Secret>,

@@ -1,8 +1,8 @@
-//! Discards an import, which leaves the cluster empty. It only deletes data: no engine runs, so nothing is revoked in external systems.
+//! Discards an import that was not activated: deletes all data except the *kept tokens*, which are the root tokens that existed before the import or have requested the discard. No engine runs, so nothing is revoked in external systems.
 //!
 //! Invariants
 //! - The remaining work is whatever is still stored, and the import state is deleted last, so any leader can continue.
-//! - The entries of the kept tokens are never deleted. Their indexes are, and the last command writes them again.
+//! - The entry of a kept token is not deleted while the token is valid. Its index entries are, and the last command writes them again.
 //! - Caches need no invalidation: they compare log indexes, the mount table version or the policy version.
 
 use std::{
@@ -57,7 +57,7 @@ const SYS_FOLDERS_TO_CLEAR: [&str; 15] = [
     "token/ended",
 ];
 
-/// Runs one round of the discard, and returns whether it is complete. `caller_token_id` is the ID of a root token that stays valid.
+/// Deletes data for about [`ROUND_DURATION`], and returns whether the discard is complete. `caller_token_id` is the salted ID of a root token that stays valid.
 pub(crate) async fn discard(
     core: &Core,
     table: &MountTable,
@@ -190,7 +190,7 @@ async fn delete_data(
     Ok(true)
 }
 
-/// Resets the built-in mounts and the settings, indexes the kept tokens, and deletes the import state.
+/// Resets the built-in mounts and the settings, indexes the kept tokens that are still valid and deletes the others, and deletes the import state.
 async fn final_batch(
     storage: &Storage,
     table: &MountTable,

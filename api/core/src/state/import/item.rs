@@ -8,12 +8,12 @@ use strongroom_kit::{Secret, ZeroizingVec};
 use super::credentials::ImportedCredential;
 use crate::state::mounts::Mount;
 
-/// One step of an import. A mount comes before everything that names it, and a namespace's `sys/` before its other mounts.
+/// One step of an import. A mount comes before everything that refers to it, and a namespace's `sys/` before its other mounts.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum ImportItem {
     /// A mount with its UUID and accessor. In the root namespace, a built-in one replaces the cluster's.
     Mount(Box<Mount>),
-    /// A change of a mount's own data.
+    /// A write or deletion of one entry in a mount's storage.
     Row(ImportedRow),
     /// A token, or something that belongs to one. Its stored name depends on the cluster's keys.
     Credential(Box<ImportedCredential>),
@@ -28,14 +28,14 @@ pub enum ImportItem {
     },
 }
 
-/// A value of a mount. A later row for the same path replaces it.
+/// One entry of a mount's storage: a path and its value. A later item for the same path replaces it.
 #[derive(Serialize, Deserialize)]
 pub struct ImportedRow {
     /// The mount's UUID.
     pub mount: String,
     /// The path inside the mount's storage.
     pub path: String,
-    /// The value, or `None` to delete the row.
+    /// The value, or `None` to delete the entry.
     #[serde(with = "optional_base64")]
     pub value: Option<ZeroizingVec>,
     /// Whether it is seal-wrapped, in a mount that has seal wrap.

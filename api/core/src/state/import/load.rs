@@ -1,6 +1,6 @@
-//! Stores a batch of items, in commands that fit `max_entry_size` unless a single item is larger.
+//! Stores a batch of items (one request of the importer), in commands that fit `max_entry_size` unless a single item is larger.
 //!
-//! Invariant: each command records how many items are stored, so a retry resumes after them, under any leader.
+//! Invariant: each command that stores items also records their number, so a retry resumes after them, under any leader.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -72,7 +72,7 @@ pub(crate) async fn load(
         deadline,
         progress_index,
     };
-    // Before the first item, clear data left by the built-in mounts that will be replaced, or by requests that raced with a discard. Mount UUIDs can repeat.
+    // Before the first item, clear data left by the built-in mounts that will be replaced, or by requests that raced with the discarding of an earlier import. Mount UUIDs can repeat.
     for folder in DATA_FOLDERS {
         if progress.items == 0 && !fence.clear_folder(folder, &[], deadline).await? {
             return Err(Failure::Overtaken);
@@ -152,7 +152,7 @@ impl ImportLoader<'_> {
         self.progress.items += 1;
     }
 
-    /// Returns a description of `row` for error messages, and its storage path and change.
+    /// Returns a description of the entry for error messages, and its storage path and change.
     fn row_to_change(
         &self,
         row: ImportedRow,
@@ -229,13 +229,13 @@ fn estimated_size(path: &str, change: &ImportedChange) -> usize {
     path.len() + path.split('/').count() * SEGMENT_OVERHEAD_BYTES + value_bytes
 }
 
-/// Whether `row` may be written in `sys/` or `auth/token/`.
+/// Whether the entry may be written in `sys/` or `auth/token/`.
 fn is_system_row(row: &ImportedRow) -> bool {
     let is_allowed = SYSTEM_FOLDERS.iter().any(|folder| {
         let rest = row.path.strip_prefix(*folder);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     });
-    // These are read with the mount table: a malformed one would fail every request, a discard included.
+    // These are read with the mount table: a malformed one would fail every request, even the one that discards the import.
     let is_readable = row.value.as_ref().is_none_or(|value| {
         (row.path != Quotas::FOLDER || record::decode::<Quotas>(value).is_ok())
             && (row.path != WebSettings::FOLDER || record::decode::<WebSettings>(value).is_ok())

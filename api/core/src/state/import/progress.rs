@@ -1,4 +1,4 @@
-//! The record that every command of an import rewrites, and that every command of an import or a discard is conditional on.
+//! The progress record. Every command that stores items rewrites it, and every command that stores or deletes imported data is conditional on it.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -17,7 +17,7 @@ const DELETE_BATCH_SIZE: usize = 1000;
 /// The progress of an import. The record exists only while the data is incomplete.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ImportProgress {
-    /// The import's ID; empty during a discard.
+    /// The import's ID; empty while the import is being discarded.
     pub(super) id: String,
     /// The number of batches that are completely stored.
     pub(crate) batches: u64,
@@ -42,7 +42,7 @@ impl StoredRecord for ImportProgress {
     const FOLDER: &str = "import-progress";
 }
 
-/// A fencing token for the writes of an import or a discard. It becomes invalid when another request writes the progress record.
+/// A fencing token for the writes that load or discard an import. It becomes invalid when another request writes the progress record.
 pub(super) struct ImportFence<'a> {
     pub(super) storage: &'a Storage,
     pub(super) request_id: &'a RequestId,
@@ -101,7 +101,7 @@ impl ImportFence<'_> {
         );
     }
 
-    /// Commits `batch` together with `progress`. It may exceed `max_entry_size`: a record that fitted the source's can be larger here.
+    /// Commits `batch` together with `progress`. It may exceed `max_entry_size`: a record that fitted the source cluster's limit can be larger here.
     pub(super) async fn commit_with_progress(
         &mut self,
         mut batch: Batch,

@@ -1,5 +1,7 @@
 //! Commits part of a request before it changes an external system, so that the change can be undone after a crash.
 //!
+//! The part may include a *provisional lease* (the kit's "pending lease"): a short lease for a credential that is about to be created. The request's final batch turns it into the issued lease.
+//!
 //! Invariants
 //! - Each early commit has a random request ID. A request that is retried, here or on the next leader, therefore leaves a provisional lease for every credential that it may have created. Credentials that are never issued are revoked.
 //! - A provisional lease is indexed by token, mount and expiry time like any other. Revoking the token, disabling the mount or reaching that time revokes the lease, and the response that would have issued it is then not committed.
@@ -76,7 +78,7 @@ impl<'a> EarlyCommit<'a> {
         }
     }
 
-    /// Makes each commit bump the policy version, for an endpoint that may change the capabilities of tokens.
+    /// Makes each commit bump the policy version, which invalidates cached ACLs. For an endpoint that may change the capabilities of tokens.
     pub(crate) fn with_policy_changes(mut self, changes_policies: bool) -> Self {
         self.changes_policies = changes_policies;
         self
@@ -263,7 +265,7 @@ impl LeaseOwner<'_> {
         Ok(entry)
     }
 
-    /// Adds the final lease to `batch`: either `provisional_lease` made permanent, or a new lease if none was needed.
+    /// Adds the issued lease to `batch`: either `provisional_lease` with its real TTL, or a new lease if there is no provisional one.
     async fn issue_lease(
         &self,
         storage: &Storage,

@@ -3,7 +3,7 @@
 //! A lease is stored under its ID, `<issuing path>/<name>`. When it expires, or is revoked with its token or by a client, one write deletes it and creates a pending revocation (`debt` in storage paths). The leader executes that (`revocation.rs`), and retries until it succeeds.
 //!
 //! Invariants
-//! - Every credential that an engine creates in an external system has a lease or a pending revocation, from before its creation ([`early_commit`]) until it is revoked.
+//! - Every dynamic credential that an engine creates in an external system has a lease or a pending revocation, from before its creation ([`early_commit`]) until it is revoked or its pending revocation is dropped.
 //! - A lease that has expired or was revoked no longer exists for any client, even while its revocation is pending.
 //! - Leases are indexed by expiry time (in the same buckets as tokens), by token and by path, so no lookup reads unrelated leases, however many there are.
 
@@ -34,10 +34,10 @@ use crate::{
 const BY_TOKEN_FOLDER: &str = "sys/token/lease";
 /// The pending revocations: `<mount UUID>/<external system>/<name>`.
 pub(crate) const PENDING_REVOCATIONS_FOLDER: &str = "sys/debt";
-/// Marks the pending revocations that are due now, under the same paths. The others wait for their next retry.
+/// Marks the pending revocations that are due now, under the same paths as in [`PENDING_REVOCATIONS_FOLDER`]. The others wait for their next retry.
 pub(super) const DUE_REVOCATIONS_FOLDER: &str = "sys/debt-due";
 pub(super) const ENTRY_VERSION: u32 = 1;
-/// The length of a lease's name, as in Vault. The name of a token's lease is longer.
+/// The length of a lease's name, the last segment of its ID, as in Vault. The name of a token's lease is longer.
 const NAME_LEN: usize = 24;
 /// Length of the name of an imported lease that Vault issued before version 1.0: a UUID.
 const UUID_NAME_LEN: usize = 36;
@@ -56,9 +56,9 @@ pub(crate) struct LeaseEntry {
     pub(super) version: u32,
     /// The UUID of the mount that issued the lease, which survives a remount.
     pub(crate) mount: String,
-    /// See [`Lease::system`].
+    /// The name of the external system that holds the credential; see [`Lease::system`].
     pub(super) system: String,
-    /// The ID of the token that the lease is revoked with, or empty for none.
+    /// The salted ID of the token that the lease is revoked with, or empty for none.
     pub(super) token: String,
     /// When the lease was issued. All times are in milliseconds since the Unix epoch.
     pub(crate) issued_ms: u64,
@@ -69,7 +69,7 @@ pub(crate) struct LeaseEntry {
     pub(super) ttl: u64,
     pub(super) max_ttl: u64,
     pub(crate) renewable: bool,
-    /// Whether the lease is provisional: its credential may not exist yet, and no client has received it.
+    /// Whether the lease is provisional ([`early_commit`]): its credential may not exist yet, and no client has received it. `false` once the lease is issued.
     pub(crate) announced: bool,
     /// The engine's internal data for renewal and revocation.
     pub(crate) internal: serde_json::Map<String, serde_json::Value>,
@@ -90,7 +90,9 @@ pub(crate) struct StoredLease {
 pub(crate) struct PendingRevocation {
     /// The lease ID.
     pub(crate) id: String,
+    /// The UUID of the mount that issued the lease.
     pub(crate) mount: String,
+    /// The name of the external system that holds the credential; see [`Lease::system`].
     pub(super) system: String,
     /// When the lease expired or was revoked, in milliseconds since the Unix epoch.
     pub(crate) since_ms: u64,
@@ -107,6 +109,7 @@ impl PendingRevocation {
         self.attempts > 0 || self.since_ms + IRREVOCABLE_AFTER_MS < now_ms
     }
 
+    /// Its path below [`PENDING_REVOCATIONS_FOLDER`] and [`DUE_REVOCATIONS_FOLDER`].
     pub(super) fn queue_path(&self) -> String {
         format!("{}/{}/{}", self.mount, self.system, lease_name(&self.id))
     }

@@ -1,7 +1,7 @@
 //! Revokes all leases under a path prefix, including those of tokens.
 //!
 //! Invariants
-//! - On success, every lease that existed at the time of the call is revoked.
+//! - On success, every lease under the prefix that existed at the time of the call is revoked. For a secret, that means that its revocation is pending.
 //! - Further passes revoke the leases that are issued meanwhile. Clients that keep logging in do not prevent success, but a token that keeps creating orphans does, because they would outlive it.
 
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use crate::{
 const LEASES_PER_COMMAND: usize = 100;
 /// The number of leases that are read concurrently.
 const CONCURRENT_READS: usize = 10;
-/// How often a command is attempted if its leases change concurrently.
+/// The maximum number of attempts at a command whose leases change concurrently.
 const MAX_ATTEMPTS: usize = 16;
 /// The number of passes after which new leases are ignored, unless orphan tokens may be among them.
 const MAX_PASSES_WITHOUT_ORPHANS: usize = 4;
@@ -136,7 +136,7 @@ async fn prepare_revocation(
         return Ok(revocation);
     }
 
-    // Any other lease belongs to a token.
+    // Any other lease belongs to a token. Its name is `h` and the token's salted ID.
     let token_id = lease_name(id).strip_prefix('h').unwrap_or(lease_name(id));
     let entry = token::read(storage, token_id).await?;
     let entry = entry.map(|stored_token| stored_token.entry);

@@ -1,5 +1,7 @@
 //! The log of recent changes to the mount table, which lets a node reload only the mounts that have changed.
 //!
+//! The log is a ring buffer of [`SLOT_COUNT`] entries, which are called slots here.
+//!
 //! Invariants
 //! - [`VERSION_PATH`] holds the last change. A numbered change is also written to that number's slot, in the same command.
 //! - Each change is conditional on the previous one, so consecutive numbers leave no gap. An unnumbered change restarts the count.
@@ -19,7 +21,7 @@ const SLOT_COUNT: u64 = 1024;
 /// Records which mounts one change affected.
 #[derive(Serialize, Deserialize)]
 pub(super) struct MountChangeRecord {
-    /// The log index of the previous change.
+    /// The log index of the previous change: the version of the table that this change applies to.
     pub(super) after: u64,
     /// The UUIDs of the affected mounts. Empty if only settings changed.
     pub(super) uuids: Vec<String>,

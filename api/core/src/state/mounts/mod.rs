@@ -158,6 +158,7 @@ pub struct UserLockout {
 /// An entry of the mount table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
+    /// The format version of this entry.
     #[serde(default)]
     version: u32,
     /// The full path, with a trailing slash.
@@ -182,7 +183,7 @@ pub struct Mount {
     pub description: String,
     /// Stored for clients that set it. DR replication copies local mounts too, as in Vault.
     pub local: bool,
-    /// Whether the values that the engine declares are seal-wrapped.
+    /// Whether seal wrap was requested for the mount. Engines that store keys have it regardless; see [`Mount::data_layer`].
     pub seal_wrap: bool,
     /// The mount's own seal wrap mode, or `None` if it follows the cluster's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -293,7 +294,7 @@ impl Mount {
         (uuid.to_string(), accessor)
     }
 
-    /// The encryption layer of the user data that the engine stores. A value without this layer is rejected, unless the layer was [changed](crate::jobs::seal_wrap). Engines that store keys have seal wrap even if the mount does not request it.
+    /// The encryption layer of the values that the engine declares as seal-wrapped. If that is a form of seal wrap, a value without it is rejected, unless the layer was [changed](crate::jobs::seal_wrap). Engines that store keys have seal wrap even if the mount does not request it, unless `disable_sealwrap` has suspended it.
     #[must_use]
     pub fn data_layer(&self) -> Layer {
         let is_suspended = self
@@ -376,7 +377,7 @@ impl Mount {
         })
     }
 
-    /// Fails for a mount that only a newer version can serve. Such a mount is never changed, and its leases stay pending.
+    /// Fails for a mount that only a newer version can serve. This version does not change such a mount, and the revocations of its leases stay pending.
     pub(crate) fn check_supported(&self) -> Result<(), Failure> {
         if self.is_supported() {
             return Ok(());

@@ -77,7 +77,7 @@ impl SealWrapConfig {
 pub(crate) struct SealWrapChange {
     /// The number of changes.
     pub(crate) count: u64,
-    /// Whether some values have not been converted since the last change.
+    /// Whether some values may still have the layer from before the last change. The leader re-encrypts ("converts") them in the background.
     pub(crate) converting: bool,
     /// Whether `disable_sealwrap` has suspended seal wrap.
     pub(crate) suspended: bool,
@@ -87,7 +87,7 @@ pub(crate) struct SealWrapChange {
     /// Only the mode has ever changed, so a secret without seal wrap is a forgery.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) always_wrapped: bool,
-    /// Values that the HSM has encrypted directly may remain until the conversion ends.
+    /// Whether the mount had direct seal wrap before a change, so that such values may remain until the conversion ends.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) from_direct: bool,
 }
@@ -199,7 +199,7 @@ impl Mount {
         });
     }
 
-    /// The mount's table entry, which determines the encryption layer of its secrets.
+    /// Refers to the mount's table entry, which determines the encryption layer of its secrets, for a precondition on that layer.
     pub(crate) fn layer_source(&self) -> LayerSource {
         LayerSource {
             path: self.stored_path(),

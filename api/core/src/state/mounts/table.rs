@@ -32,7 +32,7 @@ use crate::{
 
 /// The storage paths of the settings that every request depends on: audit devices, quotas, and the settings for browsers.
 const SETTINGS_PATHS: [&str; 3] = ["sys/audit", "sys/quotas", "sys/web"];
-/// How often a reload or a change is attempted while concurrent changes interfere.
+/// The maximum number of attempts at a reload or a change while concurrent changes interfere.
 const MAX_ATTEMPTS: usize = 16;
 
 /// All mounts, and the settings that every request needs, as of one version.
@@ -211,7 +211,7 @@ impl MountTable {
         self.mounts.remove_mut(&mount.path);
     }
 
-    /// Taints all mounts except `sys/` in namespaces that are being deleted, which takes them out of routing. Only the namespaces of the `reloaded` mounts can still have untainted mounts.
+    /// Marks all mounts except `sys/` in namespaces that are being deleted as tainted, in memory only, which takes them out of routing. Only the namespaces of the `reloaded` mounts can still have untainted mounts.
     fn taint_deleted(&mut self, reloaded: &BTreeSet<String>) {
         let deleted: BTreeSet<_> = reloaded
             .iter()
@@ -244,7 +244,7 @@ impl MountTable {
         batch.check(VERSION_PATH, precondition);
     }
 
-    /// Adds the writes and removals of mounts to `batch`, on the precondition that the table is unchanged.
+    /// Adds the writes and removals of mounts to `batch`, on the precondition that the table is unchanged. Bumps the table version even if both lists are empty.
     pub(crate) fn rewrite(
         &self,
         written: &[&Mount],
@@ -341,7 +341,7 @@ impl MountTableCache {
         self.limits
     }
 
-    /// The table as of this node's state; linearize first.
+    /// The table as of this node's state. For a linearizable result, call [`Storage::linearize`] first.
     pub async fn current(&self, storage: &Storage) -> Result<Arc<MountTable>, StorageError> {
         let version = self.version(storage).await?;
         let cached = self.table.load_full();
@@ -365,7 +365,7 @@ impl MountTableCache {
         let mut table = MountTable::clone(&cached);
         let mut reloaded = BTreeSet::new();
         for _ in 0..MAX_ATTEMPTS {
-            // Replicated change records refer to the log indexes of another cluster.
+            // Change records that came through DR replication refer to the log indexes of another cluster, so the whole table is reloaded.
             let is_continued = table.dr_role == role && !role.is_secondary();
             let known_version = if is_continued { table.version } else { 0 };
             let missed = changes::changes_since(storage, known_version).await?;

@@ -17,7 +17,7 @@ use super::{
 pub struct Acl {
     is_root: bool,
     rules: AclIndex,
-    /// The rules with their templates expanded as Vault does it, if that differs from `rules`. A request must pass both, because omitting a narrow rule lets a broader one decide.
+    /// The rules with their templates expanded as Vault does it, if that differs from `rules`. A request must pass both: where only one expansion skips a narrow rule, a broader rule could otherwise allow what Vault denies.
     vault_rules: Option<AclIndex>,
     pub(super) skipped_rules: Vec<(RuleSource, RuleSkipReason)>,
 }
@@ -184,7 +184,7 @@ impl Acl {
         std::iter::once(&self.rules).chain(&self.vault_rules)
     }
 
-    /// The capabilities that all deciding grants have in common, or `None` if no rule matches. Calls `visit` with each of these grants.
+    /// The capabilities that all deciding grants have in common, or `None` if no rule matches. Calls `visit` with each of these grants. A grant is the merged rules for one path pattern.
     pub(super) fn decide<'a>(
         &'a self,
         path: &RequestPath<'_>,

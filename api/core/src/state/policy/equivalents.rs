@@ -1,4 +1,4 @@
-//! Endpoints that Vault lacks: a rule that covers one only by a wildcard grants no more than the policies grant on Vault's equivalents.
+//! Authorizes *added endpoints*, those that Vault lacks. Each declares its *equivalents*: the operations of Vault that have the same effect. A rule that covers an added endpoint only by a wildcard grants no more than the policies grant on these equivalents.
 
 use strongroom_kit::{
     Capabilities, Operation, RequestFields,
@@ -34,7 +34,7 @@ impl Acl {
             .is_none()
     }
 
-    /// Like [`Acl::capability_names`], without the capabilities that an equivalent withholds. `added_endpoint` looks up the endpoint for an operation on `path`.
+    /// Like [`Acl::capability_names`], without the capabilities for operations whose equivalents are not allowed. `added_endpoint` looks up the endpoint for an operation on `path`.
     pub(crate) fn effective_capabilities(
         &self,
         path: &RequestPath<'_>,
@@ -113,6 +113,7 @@ impl Acl {
     ) -> Option<UnmetEquivalent> {
         let mount = path.text().strip_suffix(added_endpoint.path.as_str());
         let mount = mount.unwrap_or_default();
+        // A variant of the path with `UNNAMED`, a character that only a wildcard matches. A rule that matches it too does not name the endpoint.
         let unnamed_path = format!("{mount}{}", added_endpoint.unnamed_path);
 
         let is_named_in = |index: &AclIndex| {

@@ -1,6 +1,6 @@
 //! Finds the rules that decide access to a path.
 //!
-//! Rules are sorted by their *head*, the text before the first wildcard. The longest head that is a prefix of a path is near the path's own position in that order, and every head links to the longest other head that is a prefix of it. A longer head has precedence, so the first match along these links decides.
+//! The rules with the same path pattern are merged into one *grant*, which may also be a `deny`. Grants are sorted by their *head*, the text before the first wildcard. The longest head that is a prefix of a path is near the path's own position in that order, and every head links to the longest other head that is a prefix of it. A longer head has precedence, so the first match along these links decides.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -133,7 +133,7 @@ impl AclIndex {
         heads.flat_map(|head| head.exact.iter().chain(&head.wildcards))
     }
 
-    /// The grant for the path as it is written, and the one for another spelling that must allow the request too.
+    /// The grant for the path as it is written, and the one for another spelling of it (`spelling.rs`) that must allow the request too.
     pub(super) fn deciding_grants(
         &self,
         path: &RequestPath<'_>,

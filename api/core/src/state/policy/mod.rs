@@ -9,7 +9,7 @@
 //! - Listings, other spellings of a path, and endpoints that Vault lacks have further steps: see docs/concepts/policies.md.
 //!
 //! Invariants
-//! - No part of a policy is silently ignored: a setting that would not be enforced is rejected when the policy is written.
+//! - No restriction in a policy is silently ignored: a setting that would not be enforced is rejected when the policy is written.
 //! - A value from the caller's identity never acts as a wildcard in a path.
 //! - Nothing is allowed that Vault denies. `api/tests/oracle` checks this.
 //!

@@ -253,7 +253,7 @@ impl AclPathPattern {
         self.matches_by(path, |rest, literal| rest.strip_prefix(literal))
     }
 
-    /// The path of an entry of `folder` that the pattern matches, if there is one. If the pattern ends with `*`, no longer pattern matches that entry.
+    /// The path of an entry of `folder` that the pattern matches, if there is one. If the pattern ends with `*`, the name ends with [`UNNAMED`], so that no longer pattern matches it.
     pub(super) fn entry_in(&self, folder: &str) -> Option<String> {
         let Reverse((_, text)) = &self.text;
         let name = text.rsplit('/').next().filter(|name| !name.is_empty())?;

@@ -1,12 +1,12 @@
-//! Re-encrypts everything that old keys protect, so that they can be retired.
+//! A *rewrap* re-encrypts everything that old barrier keys and seal keys protect, so that they can be retired.
 //!
 //! The leader scans all stored keys in order, a bounded number at a time. It re-encrypts each value that is not under the keys in use, in the same layers, and stores its progress in the same command. If the leader fails, the next one continues.
 //!
 //! Invariants
 //! - A value is replaced only if it is unchanged since it was read, so no concurrent write is lost.
 //! - Everything written since the keys were replaced is encrypted with the new keys ([`KeysInUse::since`]), including the writes of an earlier rewrap. So one rewrap that can read everything proves that the old keys protect nothing any more. It still decrypts every value, however recent, because a key that is deleted too early is lost forever.
-//! - A value that not all seals have wrapped is committed together with a marker. A rewrap that began before the last marker is followed by another.
-//! - An unreadable value is counted, recorded by name and left unchanged, and no key is deleted. When such a value changes, another rewrap follows.
+//! - A *partly wrapped* value, which one of several seals was unavailable for, is committed together with a marker ([`PARTLY_WRAPPED`]). A rewrap that began before the last marker is followed by another.
+//! - An unreadable value is counted and left unchanged, and the rewrap is then not complete, so no key is deleted. The first of them are also recorded by name ([`unreadable`]). When a recorded value changes, another rewrap follows.
 
 pub(crate) mod unreadable;
 
@@ -54,7 +54,7 @@ pub struct RewrapProgress {
     /// How many of the `failed` values are accounted for in `wrapped`. Needs [`Feature::SealKeyTracking`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) failed_counted: Option<u64>,
-    /// Whether the rewrap ran on a DR secondary, where replicated values keep their barrier key. Needs [`Feature::Replication`].
+    /// Whether the rewrap kept the barrier key terms of replicated values, as it does on a DR secondary. Needs [`Feature::Replication`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) kept_terms: bool,
 }
@@ -198,7 +198,7 @@ impl ValueCounts {
     /// The number of values that `version` wraps, or `None` if unknown. The count of an older version never grows. That of the active version is as of the last rewrap.
     #[must_use]
     pub fn of_version(&self, version: u32) -> Option<u64> {
-        // Prepared, or cancelled before it was ever active.
+        // A later version is only prepared, or was cancelled before it was ever active.
         if version > self.keys.seal_key {
             return Some(0);
         }

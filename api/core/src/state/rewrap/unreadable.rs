@@ -1,6 +1,6 @@
 //! The records of the values that a rewrap could not re-encrypt.
 //!
-//! Each has its own row, so that no command grows with their number. A later rewrap overwrites the rows. Leftover rows are recognized by their start time.
+//! Each record is stored under its own number, so that no command grows with the number of records. A later rewrap overwrites them. Leftover records are recognized by the start time of their rewrap.
 
 use std::time::Instant;
 
@@ -79,7 +79,7 @@ impl RewrapFailure {
         }))
     }
 
-    /// Stores this as the next failure of `progress`. A retried step overwrites the same row.
+    /// Stores this as the next failure of `progress`, unless [`MAX_RECORDED`] are stored. A retried step overwrites the same record.
     pub(crate) async fn record(
         mut self,
         storage: &Storage,

@@ -5,7 +5,7 @@
 //! Invariants
 //! - No secret is decrypted, and no name below a mount is reported.
 //! - A mount is in exactly one page, with its complete counts.
-//! - A value's required layer follows from its path and its mount's settings, never from its header or from `disable_sealwrap`.
+//! - A value's required layer follows from its path and its mount's settings, never from `disable_sealwrap`. Its header decides only where nothing else records the layer: for a response that is stored for retries, and for a wrapped response whose mount or token is gone. A root token or a core key may be in an envelope if the seal key cannot encrypt it in one call.
 
 mod protection;
 mod scan;

@@ -92,7 +92,7 @@ fn meets_required_layer(outer: OuterEncryption, required: Layer) -> bool {
     }
 }
 
-/// Collects the findings of one response.
+/// Collects the findings of one page of the report.
 pub(super) struct ProtectionChecker<'a> {
     pub(super) keys: &'a [ReportedKey],
     pub(super) findings: Vec<SealReportFinding>,

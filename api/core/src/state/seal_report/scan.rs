@@ -28,9 +28,9 @@ pub(super) enum StoredValueClass {
     Other,
     /// A value whose name cannot be decrypted.
     UndecryptableName,
-    /// A wrapped response that needs only the barrier.
+    /// A wrapped response (response wrapping) that needs only the barrier.
     WrappedBarrier,
-    /// A wrapped response that needs an envelope.
+    /// A wrapped response that needs envelope seal wrap.
     WrappedEnvelope,
     /// A wrapped response that needs direct seal wrap.
     WrappedDirect,
@@ -44,7 +44,7 @@ pub(super) const STORED_RESPONSES_FOLDER: &str = "replays";
 /// The number of values by class and header.
 pub(super) type HeaderCounts = BTreeMap<(StoredValueClass, ValueHeader), u64>;
 
-/// The amount of work that one response may still do.
+/// The amount of work that may still be done for one page of the report.
 pub(crate) struct SealReportBudget {
     pub(crate) remaining_values: usize,
     pub(crate) deadline: Instant,
@@ -58,7 +58,7 @@ impl SealReportBudget {
     }
 }
 
-/// The position of a report. It includes the counts of the current folder, so that no response has a partial count.
+/// The position of a report. It includes the counts of the current folder, so that no page has a partial count.
 #[derive(Default)]
 pub(crate) struct SealReportPosition {
     /// The folder that is being counted. Those that sort before it are done.
@@ -234,7 +234,7 @@ impl SealReportPosition {
     }
 }
 
-/// Classifies a cubbyhole value. A wrapped response needs the layer of the mount that produced it. Once that mount or the wrapping token is gone, its current layer counts as the required one.
+/// Classifies a cubbyhole value. A wrapped response needs the layer of the mount that produced it. Once that mount or the wrapping token is gone, the layer that the value has counts as the required one.
 async fn cubbyhole_class(
     storage: &Storage,
     table: &MountTable,

@@ -1,6 +1,6 @@
 //! A cache of recently used tokens.
 //!
-//! A cached entry is used only if the log index of the stored entry's last write is unchanged. So nothing has to be invalidated when a token changes, on any node.
+//! A cached service token authorizes a request only if the log index of its stored entry's last write is unchanged. So nothing has to be invalidated when a token changes, on any node. A batch token has no stored entry, and never changes.
 
 use std::{
     collections::HashMap,
@@ -87,13 +87,13 @@ impl TokenCache {
         Box::pin(self.lookup(storage, token)).await
     }
 
-    /// The current entry of `token`, or `None` if there is no such token. The entry may be expired. Linearize first.
+    /// The current entry of `token`, or `None` if there is no such token. The entry may be expired. Reads this node's state, so call [`Storage::linearize`] first.
     pub(crate) async fn lookup(
         &self,
         storage: &Storage,
         token: &str,
     ) -> Result<Option<CachedToken>, ApiError> {
-        // A token with a client-chosen ID may merely look like the long form, so fall back to the whole token.
+        // A token with a client-chosen ID may merely look like one of Vault's long forms (`long_form.rs`), so fall back to the whole token.
         if let Some(id) = inner_id(token)
             && let Some(cached_token) = Box::pin(self.lookup_id(storage, &id)).await?
         {

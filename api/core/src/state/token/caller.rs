@@ -18,7 +18,7 @@ pub(crate) struct AuthenticatedCaller {
 }
 
 impl AuthenticatedCaller {
-    /// The holder of a DR operation token, which has no stored entry. No policy restricts it; only the secondary's request gate does.
+    /// The holder of a DR operation token, which has no stored entry. No policy restricts it; only the limits on what a DR secondary serves do (`dispatch/secondary.rs`).
     pub(crate) fn dr_operator(barrier: &dyn Barrier, operation_token: &str) -> Self {
         let entry = TokenEntry {
             display_name: "dr-operation-token".to_owned(),

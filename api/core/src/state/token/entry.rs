@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::ROOT_POLICY;
 use crate::state::{import_state::ImportState, namespaces::Namespace};
 
-/// The stored properties of a token. The token itself is never stored.
+/// The stored properties of a token. They never include the token itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TokenEntry {
@@ -55,7 +55,7 @@ pub struct TokenEntry {
     pub renewable: bool,
     /// Whether this is a batch token, whose entry is contained in the token instead of being stored.
     pub is_batch: bool,
-    /// The salted ID of the parent token, with which this one is revoked. Empty for an orphan.
+    /// The salted ID (HMAC) of the parent token, with which this one is revoked. Empty for an orphan.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub parent: String,
     /// The ID of the token's entity. Empty if it has none.
@@ -96,7 +96,7 @@ impl TokenEntry {
         self.expires_ms != 0 && self.expires_ms <= now_ms
     }
 
-    /// Whether this is a batch token issued before `import` began, for example in a rehearsal. A discard cannot delete batch tokens, and their policy names must not select the imported policies.
+    /// Whether this is a batch token issued before `import` began, for example under an earlier import that was never activated. Discarding that import could not delete batch tokens, and their policy names must not select the policies of the new one.
     pub(crate) fn is_invalidated_by(&self, import: &ImportState) -> bool {
         self.is_batch && self.issued_ms < import.began_ms
     }

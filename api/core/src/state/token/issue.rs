@@ -159,7 +159,7 @@ pub(crate) fn normalize_names(names: &[String]) -> Vec<String> {
     names
 }
 
-/// The first lowercase form of `name` that passes `is_allowed`. Lists that were stored at another feature level have the other form.
+/// The first of the two lowercase forms of `name`, Vault's and the legacy one ([`strongroom_kit::case`]), that passes `is_allowed`. Lists that were stored at another feature level have the other form.
 pub(crate) fn allowed_form(
     name: &str,
     level: u32,

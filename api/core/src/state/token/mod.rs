@@ -3,8 +3,8 @@
 //! A service token has an entry in storage, which can be changed and revoked. A batch token is its own entry, encrypted: it costs no write, and is valid until it expires or its parent becomes invalid.
 //!
 //! Invariants
-//! - A token is stored under its HMAC with a key from the keyring, so reading storage reveals no tokens.
-//! - A token with the `root` policy is encrypted by the HSM itself and stored in a separate folder, and is accepted only in that form. An attacker who has read the keys from a node's memory and can write to its disk still cannot create one.
+//! - A token's entry is stored under its *salted ID*, the token's HMAC with a key from the keyring, so neither the entry nor its path reveals the token.
+//! - A token with the `root` policy is encrypted by the HSM itself ([`Layer::HsmSealed`]) and stored in a separate folder, and is accepted only in that form. An attacker who has read the barrier keys and data keys from a node's memory and can write to its disk still cannot create one.
 //! - A token is invalid on every node from the moment that its entry, or an ancestor's, is deleted or expires. The leader cleans up its remaining data later (`jobs/token_cleanup.rs`).
 
 mod cache;
@@ -59,11 +59,11 @@ pub(super) const ACCESSORS_FOLDER: &str = "sys/token/accessor";
 const PARENT_MARKERS_FOLDER: &str = "sys/token/family";
 /// The index of child tokens: `<parent ID>/<child ID>`.
 pub(crate) const CHILDREN_FOLDER: &str = "sys/token/child";
-/// The index of tokens by creation path: `<path>/h<id>`.
+/// Holds the leases of secrets under their IDs, and indexes tokens by creation path: `<path>/h<salted ID>`.
 pub(crate) const LEASES_FOLDER: &str = "sys/lease";
 /// Revoked tokens that may have left data to clean up, such as children or cubbyhole secrets.
 pub(crate) const REVOKED_FOLDER: &str = "sys/token/ended";
-/// The expiry index, in buckets of time: `<bucket>/h<id>`.
+/// The expiry index, in buckets of time. A token's entry is `<bucket>/h<salted ID>`; leases and pending revocations have other prefixes.
 pub(crate) const EXPIRY_FOLDER: &str = "sys/expiry";
 /// The maximum number of ancestors of a token.
 pub(super) const MAX_ANCESTORS: usize = 256;
@@ -112,7 +112,7 @@ pub(crate) fn create_root_token(
     Ok(token)
 }
 
-/// The ID under which a token is stored.
+/// The ID under which a token is stored: its HMAC, in hexadecimal.
 pub(crate) fn salted_id(barrier: &dyn Barrier, token: &str) -> String {
     hmac_hex(barrier, "token", token.as_bytes())
 }
@@ -170,7 +170,7 @@ pub(crate) fn replace(
     put(barrier, id, entry, batch)
 }
 
-/// Writes a new token's entry and its index entries.
+/// Writes a token's entry and its index entries. Use [`replace`] if an existing token's expiry time changes.
 pub(crate) fn put(
     barrier: &dyn Barrier,
     id: &str,
@@ -222,7 +222,7 @@ pub(super) fn put_parent_marker(parent: &str, batch: &mut Batch) {
     );
 }
 
-/// Deletes a token from storage, which invalidates it and all of its descendants. Returns whether it may have any; if so, the caller must bump the policy version.
+/// Deletes a token from storage, which invalidates it and all of its descendants. Returns whether it may have any. If so, the caller must call [`effective_policies::bump_version`], because nodes cache with each descendant that its ancestors are valid.
 pub(crate) async fn revoke(
     storage: &Storage,
     id: &str,
@@ -303,7 +303,7 @@ pub(crate) async fn revoke_other_root_tokens(
     }
 }
 
-/// Revokes the tokens without a TTL whose lease ID passes `filter`. Version 0.1.0 stores no lease for them, but they are all root tokens, so they are found in that folder. `deadline` gives the deadline of each command.
+/// Revokes the root tokens whose lease ID passes `filter`, whatever their TTL, except those from `init` and `generate-root`. This completes a revocation by prefix: version 0.1.0 stores no lease for a token without a TTL, which only a root token can be. `deadline` gives the deadline of each command.
 pub(crate) async fn revoke_without_ttl(
     storage: &Storage,
     filter: impl Fn(&str) -> bool + Send + Sync,
@@ -452,6 +452,7 @@ pub(crate) async fn list_accessors(
                 .map(|stored_token| stored_token.entry.accessor))
         })
     };
+    // The index is keyed by salted accessors, so each name is replaced by its "label", the accessor itself.
     storage.labels_page(&folder, page, &accessor).await
 }
 

@@ -1,4 +1,4 @@
-//! Stores the uses of a token with `num_uses`.
+//! Counts the uses of a token with `num_uses`, either in a request's own command ([`spend`]) or in a separate one before it ([`reserve`]).
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ impl TokenEntry {
 }
 
 impl CachedToken {
-    /// The token as it was before the current request reserved a use.
+    /// The token as it was before the current request reserved a use. If that was the last use, the original expiry time is lost, and the result has none.
     pub(crate) fn before_use(self) -> Self {
         let mut entry = TokenEntry::clone(&self.entry);
         if entry.is_used_up() {

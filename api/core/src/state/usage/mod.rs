@@ -1,7 +1,6 @@
 //! Counts of what the cluster stores, for metrics.
 //!
-//! [`UsageCounts`] is cheap, and alerts depend on it. [`DetailedUsageCounts`] reads every token and the name of every KV secret. Both are paced (`scan.rs`),
-//! and use memory in proportion to the number of series, which is bounded (`tally.rs`).
+//! [`UsageCounts`] is cheap, and alerts depend on it. [`DetailedUsageCounts`] reads every token and the name of every KV secret. Both pause regularly to limit their load (`scan.rs`), and use memory in proportion to the number of metric series, which is bounded (`tally.rs`).
 
 mod scan;
 mod tally;
@@ -41,7 +40,7 @@ pub struct UsageCounts {
 }
 
 impl UsageCounts {
-    /// Counts from this node's state. It takes time in proportion to the result, and decrypts only pending revocations.
+    /// Counts from this node's state. It takes time in proportion to the counts, and decrypts only the mount table and pending revocations.
     ///
     /// # Errors
     /// Fails if storage cannot be read, or while an import is incomplete.

@@ -1,4 +1,4 @@
-//! Paced scans of stored names.
+//! Scans of stored names that are paced: they pause regularly to limit their load.
 //!
 //! Invariant: a scan holds one page of names, and no lock or database iterator between pages. So it is not a consistent view: concurrent writes may or may not be counted.
 
@@ -14,7 +14,7 @@ const PAGE_SIZE: usize = 512;
 const WORK_SLICE: Duration = Duration::from_millis(1);
 /// A pause is this many times as long as the work before it.
 const PAUSE_FACTOR: u32 = 9;
-/// Caps the pause, because on a busy node most of a long slice was spent waiting.
+/// Caps the pause, because on a busy node most of a long stretch of work was spent waiting.
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
 /// Reads storage in the background, for about a tenth of the time.
@@ -31,7 +31,7 @@ impl<'a> PacedScanner<'a> {
         }
     }
 
-    /// Pauses if the current slice is used up.
+    /// Pauses if the scan has worked for [`WORK_SLICE`] since the last pause.
     pub(super) async fn pace(&mut self) {
         let worked = self.resumed_at.elapsed();
         if worked >= WORK_SLICE {

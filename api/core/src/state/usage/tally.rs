@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-/// The value of every label in the series that adds up all further ones.
+/// The value of every label in the overflow series, which adds up all series beyond the limit.
 pub const OVERFLOW: &str = "(other)";
 /// The maximum number of distinct series during a count.
 const MAX_TRACKED_SERIES: usize = 50_000;
