@@ -1,7 +1,7 @@
 //! OAuth 2.0 access tokens of the server itself: requests to token endpoints, and the cache that Google's and Azure's credentials share.
 //!
 //! Invariants
-//! - A token is cached under a hash of everything that obtained it, secrets included. Only a caller with the same credentials gets it.
+//! - A token is cached under a hash of the settings that obtained it: the secrets, or the path of a certificate or token file. Only a caller with the same settings gets it.
 //! - No error holds a key, a token, or free text of a response.
 
 use std::{
@@ -25,7 +25,7 @@ use zeroize::Zeroizing;
 
 use crate::source::CredentialsError::{self, Misconfigured, Unavailable};
 
-/// The size limit of a credential file and of a token endpoint's response.
+/// The size limit of a token endpoint's response. Of a credential file, only this much is read.
 const MAX_INPUT_BYTES: usize = 64 << 10;
 /// A token is replaced this long before it expires, or after half of its lifetime if that is later.
 const EARLY_REFRESH: Duration = Duration::from_secs(5 * 60);
@@ -97,7 +97,7 @@ pub(crate) fn fingerprint(parts: &[&str]) -> String {
     hex::encode(hash.finalize())
 }
 
-/// Returns the token that is cached for `key`, or else runs `fetch`. If an early refresh fails, the old token is used until it expires.
+/// Returns the token that is cached for `key`, or else runs `fetch`. If an early refresh fails, the old token is used until [`EXPIRY_MARGIN`] before it expires.
 pub(crate) async fn get_or_fetch(
     key: &[&str],
     fetch: impl Future<Output = Result<AccessToken, CredentialsError>>,
@@ -138,7 +138,7 @@ impl TokenResponse {
     }
 }
 
-/// Posts a grant to the token endpoint at `url`, which errors call `source`. Empty fields are omitted.
+/// Posts the `fields` of an OAuth 2.0 grant to the token endpoint at `url`. Empty fields are omitted. `source_name` names the endpoint in errors.
 pub(crate) async fn fetch_with_grant(
     source: &str,
     url: &str,

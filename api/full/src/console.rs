@@ -31,6 +31,7 @@ inventory::submit!(ConsoleHooks {
     },
 });
 
+/// The console's way to call the API: each call becomes an HTTP request that the core executes in process, with the user's token.
 struct ConsoleApiAdapter(ConsoleApiClient);
 
 /// Returns `None` if the path has an empty, `.` or `..` segment, or if the call cannot be encoded as an HTTP request.

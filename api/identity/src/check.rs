@@ -1,4 +1,4 @@
-//! Validates entities and groups. Error texts are Vault's, without echoing the input.
+//! Validates the policy names and metadata of entities, groups and aliases. Errors do not quote the input.
 
 use strongroom_kit::{Failure, case::Case as _, fields::StringMap};
 

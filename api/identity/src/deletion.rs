@@ -1,6 +1,8 @@
-//! Deletes entities, in batches if their index entries do not fit one Raft entry.
+//! Deletes entities, in batches if the deletion of their index entries does not fit one Raft entry.
 //!
-//! Invariant: if an entity takes several batches, the first disables it, so that it gains no capability by leaving a group that denies it.
+//! A *link* of an entity is a group that it is a member of, or an entity that was merged into it. Each link has one index entry.
+//!
+//! Invariant: if an entity takes several batches, the first disables it. Its tokens could otherwise gain capabilities when it leaves a group with a `deny` policy.
 
 use std::slice::from_ref;
 
@@ -11,11 +13,11 @@ use super::records::{
     BATCH_BYTES, Entity, MAX_ENTRY_BYTES, PATH_BYTES, commit_if_fits, find_by_id, save_records,
 };
 
-/// The number of paths that one batch deletes or is conditional on.
+/// The number of storage paths that one batch deletes or is conditional on.
 const MAX_PATHS_PER_BATCH: usize = BATCH_BYTES / PATH_BYTES;
 /// The number of paths that fit a Raft entry under the default `max_entry_size`.
 const DEFAULT_ENTRY_PATHS: usize = 3 * MAX_PATHS_PER_BATCH;
-/// More paths than this fit no entry, however short they are.
+/// More paths than this fit no Raft entry, however short they are.
 const MAX_ENTRY_PATHS: usize = MAX_ENTRY_BYTES / 64;
 
 /// Deletes those of `ids` that exist. The last batch is committed with the request's transaction.
@@ -69,7 +71,7 @@ async fn try_delete_atomically(store: &Transaction<'_>, ids: &[String]) -> Resul
         let entity = find_by_id::<Entity>(store, id).await?;
         paths += entity.as_ref().map_or(1, path_count);
         if paths > MAX_ENTRY_PATHS {
-            // Nothing has been written, so this commit only drops the conditions.
+            // Nothing has been written, so this commit only clears the transaction's read set.
             store.commit_now().await?;
             return Ok(false);
         }
@@ -87,7 +89,7 @@ fn link_count(entity: &Entity) -> usize {
     entity.groups.len() + entity.merged.len()
 }
 
-/// The number of paths that deleting `entity` involves: the condition, the record, its name and its external ID; two for each alias; one for each link.
+/// The number of storage paths that deleting `entity` involves: the precondition, the record, and the index entries of its name and external ID; two for each alias; one for each link.
 fn path_count(entity: &Entity) -> usize {
     4 + 2 * entity.aliases.len() + link_count(entity)
 }

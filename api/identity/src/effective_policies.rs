@@ -1,4 +1,4 @@
-//! Identity look-ups for logins and for the capabilities of tokens.
+//! Look-ups for the core: the entity of a login, and the groups and policies that an entity adds to its tokens.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +22,7 @@ pub struct LoginEntity {
     pub changed_rights: bool,
 }
 
-/// Finds or creates the entity that logs in as `alias` through the mount with this accessor, and updates the alias's metadata. The entity's external groups of this mount become exactly those of `group_aliases`. Writes only if something changes.
+/// Finds or creates the entity that logs in as `alias` through the mount with this accessor, and updates the alias's metadata. The entity's external groups of this mount become exactly those of `group_aliases`, and it leaves external groups that have no alias. Writes only if something changes.
 pub async fn resolve_login_entity(
     store: &Transaction<'_>,
     now_ms: u64,
@@ -116,6 +116,7 @@ pub async fn refresh_groups(
     Ok(true)
 }
 
+/// Returns the groups that `group_aliases` name on this mount, plus those of `old_group_ids` that still exist and are internal or belong to another mount.
 async fn updated_group_ids(
     store: &Transaction<'_>,
     old_group_ids: &BTreeSet<String>,

@@ -292,6 +292,7 @@ pub(crate) async fn list_entity_ids(
     IdentityListResponse::new(ids, key_info).map(Data)
 }
 
+/// Entities are stored under their ID. This lets `entity/name` list them by name.
 impl strongroom_kit::Labeled for Entity {
     fn label(self) -> String {
         self.name

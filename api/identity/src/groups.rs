@@ -51,12 +51,12 @@ pub(crate) struct CreateGroupResponse {
 /// A validated request, of which nothing is written yet.
 struct GroupUpdate {
     old: Option<Group>,
-    /// Its members are still the old ones.
+    /// The group with the request's settings, but without `member_changes`.
     new: Group,
     member_changes: GroupMembershipChanges,
 }
 
-/// How often a request starts over, for example because others add members while it removes them in batches.
+/// How often a request starts over: after it has committed removals in batches, or when a change turns out not to fit one Raft entry.
 const MAX_RETRIES: usize = 4;
 
 /// Creates or updates a group.
@@ -374,6 +374,7 @@ pub(crate) async fn list_group_ids(
     IdentityListResponse::new(ids, key_info).map(Data)
 }
 
+/// Groups are stored under their ID. This lets `group/name` list them by name.
 impl strongroom_kit::Labeled for Group {
     fn label(self) -> String {
         self.name

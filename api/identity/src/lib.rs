@@ -1,4 +1,4 @@
-//! Internal: the identity store, with entities, their aliases, and groups. Mounted once, at `identity/`.
+//! Internal: the identity store, with entities, their aliases, and groups. Each namespace has one, mounted at `identity/`.
 //!
 //! An entity is one user or application, with an alias in each auth method. Its tokens get the policies of the entity and of its groups in addition to their own, whichever auth method issued them.
 //!
@@ -6,9 +6,11 @@
 //! |---|---|
 //! | `records.rs` | the stored entities, groups and aliases, and their indexes |
 //! | `subgroups.rs` | the links from a group to its subgroups |
+//! | `membership.rs`, `deletion.rs` | changes that may be too large for one Raft entry |
 //! | `effective_policies.rs` | look-ups for the rest of the server: the entity of a login, and its policies |
 //! | `oidc/` | identity tokens, and the OIDC provider through which users log in to other applications |
 //! | `mfa/` | login MFA |
+//! | `totp.rs` | TOTP codes, for login MFA and the TOTP engine |
 //! | `import.rs` | stores the records of `operator import` |
 //! | `table.rs` | the table of endpoints |
 //! | the others | the endpoints' handlers |

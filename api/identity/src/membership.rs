@@ -1,13 +1,14 @@
 //! Changes which entities and groups are in a group.
 //!
-//! Each member that joins or leaves is rewritten, so thousands do not fit one Raft entry, and are committed in batches.
+//! The record of each member that joins or leaves is rewritten, so a change of thousands does not fit one Raft entry, and is committed in batches. In this file, "entry" alone means a Raft entry, and a *link* connects a group and one of its subgroups: see `subgroups.rs`.
 //!
 //! Invariants
 //! - A change is split into batches only if it does not fit one entry.
 //! - Every ID is checked before the first batch.
-//! - Members leave before the group's policies change, and join after that. So between the batches each has the capabilities that it had before the request, or those that it will have. A change in which a member could leave by one path and join by another is never split.
-//! - Both sides of a link between two groups change in the same batch. Only the parents of a deleted group may list it a little longer.
-//! - A batch is conditional on the group, and on the absence of a cycle.
+//! - Members leave before the group's policies change, and join after that. So between the batches each has the capabilities that it had before the request, or those that it will have.
+//! - A change that both adds and removes members, and involves a subgroup, is rejected if it needs batches: an entity could leave through one membership before it joins through another.
+//! - Both sides of a link change in the same batch. The exception is a deleted group, which its parents may list until a later batch.
+//! - A batch commits only if the group is unchanged since the batch read it, and no cycle would result.
 //! - Repeating an interrupted request completes it.
 
 use std::collections::BTreeSet;
@@ -26,7 +27,7 @@ use super::{
 const ENTRY_BUDGET_BYTES: usize = 896 << 10;
 /// The size of a link to another group in a group's record.
 const LINK_BYTES: usize = 39;
-/// The estimated size of a member's change besides its record: encrypted paths, an index entry and a condition.
+/// The estimated size of a member's change besides its record: encrypted paths, an index entry and a precondition.
 const MEMBER_OVERHEAD_BYTES: usize = 700;
 /// By how much [`MEMBER_OVERHEAD_BYTES`] may be too high.
 const OVERHEAD_MARGIN_BYTES: usize = 500;
@@ -43,7 +44,7 @@ pub(super) struct GroupMembershipChanges {
     available_bytes: usize,
     /// Whether the group's record would outgrow an entry, so that a batch before the last would fail.
     exceeds_entry_size: bool,
-    /// Whether subgroups that join are stored as rows.
+    /// Whether subgroups that join get link entries, instead of being listed in the group's record.
     uses_rows: bool,
     /// Removals come before additions.
     changes: Vec<GroupMemberChange>,
@@ -143,7 +144,7 @@ impl GroupMembershipChanges {
         check_no_cycle(store, group, &self.changes).await
     }
 
-    /// Deletes `group`, whose last subgroups these changes remove. The first commit deletes the group, and so all that it inherits, even if unlinking it from its parents takes further commits.
+    /// Deletes `group`, whose last subgroups these changes remove. The first commit deletes the group's record, so its members lose its own and its inherited policies at once, even if unlinking it from its parents takes further commits.
     pub(super) async fn delete_group(
         &self,
         store: &Transaction<'_>,
@@ -153,7 +154,7 @@ impl GroupMembershipChanges {
             .await
     }
 
-    /// As [`Self::might_fit_one_entry`], for the deletion of `group`.
+    /// As [`Self::is_worth_atomic_attempt`], for the deletion of `group`.
     pub(super) async fn deletion_might_fit_one_entry(
         &self,
         store: &Transaction<'_>,
@@ -272,7 +273,7 @@ impl GroupMembershipChanges {
         Ok(())
     }
 
-    /// If the changes need several batches, commits the removals. Returns whether it has: the request's reads are then no longer conditions of its writes.
+    /// If the changes need several batches, commits the removals. Returns whether it has: the request's earlier reads are then no longer preconditions of its writes, so the caller must start over.
     pub(super) async fn commit_removals_first(
         &self,
         store: &Transaction<'_>,
@@ -367,6 +368,7 @@ impl GroupMembershipChanges {
         Err(Failure::Overtaken)
     }
 
+    /// Adds the writes for `changes` to the transaction.
     async fn write(
         &self,
         store: &Transaction<'_>,
@@ -433,7 +435,7 @@ impl GroupMembershipChanges {
             after.push(new);
         }
 
-        // Write the group even if it is unchanged: requests that have listed its rows are conditional on it.
+        // Write the group even if it is unchanged: requests that have listed its link entries have its record as a precondition.
         store.put(&self.group_id, &group)?;
         save_records(store, &before, &after)
     }
@@ -452,9 +454,9 @@ fn set_membership(ids: &mut BTreeSet<String>, id: &str, is_member: bool) {
     }
 }
 
-/// Fails if `group` is inside one of the groups that join it.
+/// Fails if `group` is a direct or indirect member of one of the groups that join it.
 ///
-/// Searches upward from `group` and downward from these in turn. Either search decides, so the cost follows the shorter one.
+/// Searches alternately upward from `group` and downward from the joining groups. Either search alone is complete, so the first to finish decides.
 async fn check_no_cycle(
     store: &Transaction<'_>,
     group: &Group,

@@ -1,10 +1,10 @@
 //! The stored entities and groups, and the indexes by which they are found.
 //!
 //! Invariants
-//! - Each record has index entries: paths that hold its ID. Only [`save_records`] writes them, by comparing a record's old entries with its new ones. Storage holds nothing else but the rows of `subgroups.rs`.
+//! - Each record has index entries: paths that hold its ID. Only [`save_records`] writes them, by comparing a record's old entries with its new ones. Entities and groups have nothing else in storage, except the link entries of `subgroups.rs`.
 //! - An entity's record lists its groups, with an index entry for each. So joining a group does not rewrite a member list that may be long, and concurrent joins do not conflict.
 //! - An entity may name a deleted group until its next login. IDs are never reused, so this has no effect.
-//! - Names are compared without regard to case. Paths contain their hashes, so a name may have any characters.
+//! - Names are compared without regard to case: [`case`] defines the *folded* and the *legacy* lower-case form. Paths contain their hashes, so a name may have any characters.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -67,7 +67,7 @@ pub(crate) struct Group {
     pub(crate) parents: BTreeSet<String>,
     /// The subgroups that the record itself lists, as feature level 1 requires. `subgroups::list_ids` returns all.
     pub(crate) members: BTreeSet<String>,
-    /// Whether it may have subgroups that are stored as rows.
+    /// Whether it may have subgroups that are stored as link entries ("rows"), outside this record: see `subgroups.rs`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_subgroup_rows: bool,
     pub(crate) created: u64,
@@ -86,7 +86,7 @@ pub(crate) struct AliasRecord {
     pub(crate) metadata: StringMap,
     /// Metadata that the operator sets.
     pub(crate) custom_metadata: StringMap,
-    /// The user's ID at the identity provider, and that provider. Only operators set them.
+    /// The user's ID at the identity provider that `issuer` names. Logins set neither field.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) external_id: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -203,7 +203,7 @@ pub fn entity_alias_folder(mount_accessor: &str) -> String {
     folder
 }
 
-/// Whether a path of the identity store holds a group or an index entry for one. Only the endpoints for groups and their aliases write there.
+/// Whether a path of the identity store holds a group, or an index entry for its name or alias. Only the endpoints for groups and their aliases, and an import, write there.
 #[must_use]
 pub fn is_group_path(path: &str) -> bool {
     path.starts_with(Group::FOLDER)
@@ -364,7 +364,7 @@ pub(crate) fn save_records<R: IdentityRecord>(
     Ok(())
 }
 
-/// Commits the transaction. Returns `false` if it exceeds `max_entry_size`: its writes and conditions are then discarded.
+/// Commits the transaction. Returns `false` if it exceeds `max_entry_size`: its writes and its read set are then discarded.
 pub(super) async fn commit_if_fits(store: &Transaction<'_>) -> Result<bool, Failure> {
     match store.commit_now().await {
         Err(Failure::EntryTooLarge(_)) => Ok(false),
@@ -383,7 +383,7 @@ pub(crate) async fn find_by_id<R: IdentityRecord>(
     store.get(id).await
 }
 
-/// The stored size of the record with this ID, if it exists. The request is not conditional on it.
+/// The stored size of the record with this ID, if it exists. The read is not a precondition of the commit.
 pub(crate) async fn stored_len<R: IdentityRecord>(
     store: &Transaction<'_>,
     id: &str,
@@ -580,6 +580,7 @@ impl Group {
         })
     }
 
+    /// Records an update: sets its time, and increments `version`.
     pub(crate) fn touch(&mut self, now_ms: u64) {
         self.changed = now_ms;
         self.version += 1;

@@ -1,12 +1,11 @@
 //! The links from a group to its direct subgroups.
 //!
-//! A subgroup names its parents in its own record, and capabilities depend on that alone. The other direction is an empty row for each link or, at feature level 1, a list in the parent's record.
+//! A subgroup names its parents in its own record, and capabilities depend on that alone. The other direction is a *link entry*, an empty value at `subgroup/PARENT/ID`, or at feature level 1 a list in the parent's record. The stored field `has_subgroup_rows` and `Feature::SubgroupRows` call link entries "rows".
 //!
 //! Invariants
-//! - The subgroups are those in the list and those that have a row. A link may be in both, so it is removed from both.
-//! - A group has rows only if `has_subgroup_rows` is set. From then on its list never grows.
-//! - A commit that adds or removes a link writes the parent's record. A request that reads the record and then lists the rows is
-//!   therefore conditional on the listing.
+//! - The subgroups are those in the list and those that have a link entry. A link may be in both, so it is removed from both.
+//! - A group has link entries only if `has_subgroup_rows` is set. From then on its list never grows.
+//! - A commit that adds or removes a link writes the parent's record. A request that reads the record and then lists the link entries therefore fails to commit if the listing has changed.
 
 use std::{
     collections::BTreeSet,
@@ -20,12 +19,12 @@ use tokio::task::coop::consume_budget;
 
 use super::records::{BATCH_BYTES, Group, PATH_BYTES, commit_if_fits};
 
-/// Has a folder for each group, with a row for each of its subgroups.
+/// Has a folder for each group, with a link entry for each of its subgroups.
 const SUBGROUP_FOLDER: &str = "subgroup";
 /// A list up to this length costs too little to be worth the commits that convert it.
 const MAX_UNCONVERTED_LIST_LEN: usize = 32;
 
-/// The path of the row that links `parent` to its subgroup `id`.
+/// The path of the link entry from `parent` to its subgroup `id`.
 pub(super) fn link_path(parent: &str, id: &str) -> String {
     [SUBGROUP_FOLDER, parent, id].join("/")
 }
@@ -34,12 +33,12 @@ fn allows_rows(store: &Transaction<'_>) -> bool {
     store.feature_level() >= Feature::SubgroupRows.level()
 }
 
-/// Whether new links from `group` are stored as rows.
+/// Whether new links from `group` are stored as link entries.
 pub(super) fn uses_rows(store: &Transaction<'_>, group: &Group) -> bool {
     group.has_subgroup_rows || allows_rows(store)
 }
 
-/// IDs of the direct subgroups, without the links that this transaction has written.
+/// IDs of the direct subgroups. Link entries that this transaction has written are not visible.
 pub(super) async fn list_ids(
     store: &Transaction<'_>,
     group: &Group,
@@ -69,7 +68,7 @@ pub(super) fn unlink(store: &Transaction<'_>, parent: &mut Group, id: &str) {
     }
 }
 
-/// Moves a long list from the record of the group `id` into rows, in commits that change no membership. Returns whether it has tried: the request's reads are then no longer conditions of its writes. The request must not have written anything.
+/// Moves a long list from the record of the group `id` into link entries, in commits that change no membership. Returns whether it has tried: the request's earlier reads are then no longer preconditions of its writes. The request must not have written anything.
 pub(super) async fn convert_list_to_rows(
     store: &Transaction<'_>,
     id: &str,
@@ -114,7 +113,7 @@ pub(super) async fn convert_list_to_rows(
     Ok(true)
 }
 
-/// Whether the group's record lists enough subgroups to convert. The request is not conditional on the result.
+/// Whether the group's record lists enough subgroups to convert. The read is not a precondition of the commit.
 async fn has_long_list(store: &Transaction<'_>, id: &str) -> Result<bool, Failure> {
     // Called for each of many parents, and a read from memory does not yield.
     consume_budget().await;

@@ -1,3 +1,3 @@
-//! The earlier path of [`rfc3339`].
+//! Re-exports [`rfc3339`], which earlier releases defined here.
 
 pub use strongroom_kit::time::rfc3339;

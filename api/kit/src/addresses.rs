@@ -53,7 +53,7 @@ pub fn allows(cidrs: &[String], client: IpAddr) -> bool {
     cidrs.is_empty() || cidrs.iter().any(contains)
 }
 
-/// Whether each of `cidrs` is contained in one of `allowed`. An empty `allowed` permits everything.
+/// Whether each of `cidrs` is contained in one of `allowed`. An empty `allowed` permits everything. An empty `cidrs` also passes, although [`allows`] treats it as unrestricted.
 #[must_use]
 pub fn is_subset(cidrs: &[String], allowed: &[String]) -> bool {
     let contains =

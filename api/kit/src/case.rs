@@ -1,6 +1,6 @@
 //! Case-insensitive names.
 //!
-//! Vault converts to lower case one letter at a time. Version 0.2.0 used `str::to_lowercase`, which differs in two letters: `İ` becomes `i` with a combining dot instead of `i`, and `Σ` at the end of a word becomes `ς` instead of `σ`. Names in that legacy form remain in storage.
+//! Vault converts to lower case one letter at a time, which yields the *folded* form. Version 0.2.0 used `str::to_lowercase`, which differs in two letters: `İ` becomes `i` with a combining dot instead of `i`, and `Σ` at the end of a word becomes `ς` instead of `σ`. Names in that *legacy* form remain in storage.
 //!
 //! Invariant: while nodes of version 0.2.0 can be in the cluster, a name that they look up is stored in the legacy form.
 
@@ -74,7 +74,7 @@ pub const fn stores_folded(feature_level: u32) -> bool {
     feature_level >= Feature::FoldedNames.level()
 }
 
-/// Whether another lower-case name can have the same [`Case::loose_case`].
+/// Whether another lower-case name may have the same [`Case::loose_case`] as `name`.
 #[must_use]
 pub fn has_variants(name: &str) -> bool {
     name.contains(['i', 'σ', 'ς'])

@@ -11,9 +11,9 @@
 //! Work that takes less than about 200 µs is cheaper inline. Work must never wait for an HSM, a disk, the network or other work.
 //!
 //! Invariants
-//! - Each call site that submits work, identified by the type of its closure, has its own bounded queue. The queues are served round-robin.
+//! - Each call site that submits work, identified by the type of its closure, has its own queue. The queues are served round-robin, and are bounded except for those of [`run_background`].
 //! - There is one more thread than a single queue, or all long work together, may occupy.
-//! - Work is removed from its queue when the future that waits for it is dropped.
+//! - Work that has not started is removed from its queue when the future that waits for it is dropped.
 //!
 //! Tokio does not track these threads, so a paused clock advances while a test waits for them.
 

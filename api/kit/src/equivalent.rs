@@ -1,12 +1,12 @@
 //! Maps endpoints that Vault lacks ("added endpoints") to their equivalents in Vault, for authorization.
 //!
-//! A policy written for Vault can cover an added endpoint with a wildcard, but its exceptions name only Vault's paths. The row therefore declares the Vault operations that have the same effect. The caller must be allowed those too, unless a policy rule names the added endpoint.
+//! A policy written for Vault can cover an added endpoint with a wildcard, but its exceptions name only Vault's paths. The row therefore declares the Vault operations that have the same effect. The caller must be allowed those too, unless a policy rule *names* the added endpoint: it spells out more of the path than the endpoint shares with Vault's paths. The core enforces this; this module computes the paths.
 
 use serde_json::{Map, Value};
 
 use crate::{Operation, RequestFields, Row, row::is_generic_name};
 
-/// A placeholder that occurs in no request path, so only a wildcard matches it.
+/// A character that occurs in no request path, so only a wildcard matches it. It tests whether a rule names an endpoint: see [`AddedEndpointRequest::unnamed_path`].
 pub const UNNAMED: char = '\0';
 
 /// The declaration that a row makes with [`Endpoint::vault_equivalents`](crate::Endpoint::vault_equivalents).

@@ -1,6 +1,8 @@
 //! The error type of handlers. The core maps it to an HTTP status in one place, outside the engines.
 
 /// Why a request failed. There is one variant for each way in which the client or the dispatcher reacts.
+///
+/// "Nothing was written" refers to the failed transaction. What the request has committed earlier, with [`Transaction::commit_now`](crate::Transaction::commit_now), remains.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// The node is sealed or not initialized.

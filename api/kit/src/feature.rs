@@ -20,7 +20,7 @@ pub const MAX_LEVEL: u32 = 3;
 pub enum Feature {
     /// The level is recorded in the seal configuration and in every `node.json`, which prevents older versions from starting.
     DowngradeProtection,
-    /// A rewrap records which unreadable values its counts for each seal key include.
+    /// A rewrap records which values it could not read, so that its count of the values under each seal key can include them.
     SealKeyTracking,
     /// Every node maintains the versions of the folders that logins list, so a follower can make a listing a precondition of its commit.
     FolderVersions,
@@ -37,7 +37,7 @@ pub enum Feature {
     CloudSeals,
     /// The state of an import from Vault or OpenBao, and the fields that only imported records have.
     Import,
-    /// The links from an identity group to its subgroups are rows instead of a list in its record.
+    /// The links from an identity group to its subgroups are separate storage entries ("rows") instead of a list in its record.
     SubgroupRows,
     /// Commands carry their proposer's time, and the configuration and status of continuous backup are stored.
     ContinuousBackup,
@@ -49,7 +49,7 @@ pub enum Feature {
     ReplicationGuards,
     /// A stored copy of a response has the seal wrap of the mount that produced it.
     SealWrappedResponses,
-    /// By default, merging entities requires `sudo`, and a wildcard grants no more on an added endpoint than on Vault's equivalent.
+    /// By default, merging entities requires `sudo`, and a wildcard grants no more on an endpoint that Vault lacks than on its [equivalent](crate::equivalent) in Vault.
     StrictPolicies,
     /// Names are stored in Vault's lower case: see [`case`](crate::case).
     FoldedNames,

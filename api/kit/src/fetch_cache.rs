@@ -1,9 +1,9 @@
-//! A cache of data fetched from other servers: keys of identity providers, certificate revocation lists.
+//! A cache of data fetched from other servers: keys of identity providers, certificate revocation lists, access tokens.
 //!
 //! Invariants
-//! - Concurrent requests for one key cause a single fetch, and a failed fetch is not retried immediately. An unauthenticated client therefore cannot flood another server through our login endpoints.
+//! - Concurrent requests for one key cause a single fetch, and a failed fetch is not retried immediately. An unauthenticated client therefore cannot flood another server by repeating a login. The caller must limit the number of keys that clients can choose.
 //! - While a server is unavailable, its last response is used, up to an age that the caller sets.
-//! - The cache holds none of our secrets and no capabilities of tokens. It exists only in memory.
+//! - The cache exists only in memory. Values may be secrets, such as a cloud's access tokens; the cache itself does not wipe them.
 
 use std::{
     collections::HashMap,
@@ -20,12 +20,13 @@ const FAILURE_CACHE_TTL: Duration = Duration::from_secs(5);
 pub struct CacheMaxAges {
     /// A value younger than this is used without a fetch.
     pub fresh: Duration,
-    /// A value younger than this is used if the fetch fails, or while another task is fetching.
+    /// The limit for stale values: a value younger than this is used if the fetch fails, or while another task is fetching.
     pub usable: Duration,
 }
 
 /// A bounded LRU cache of fetched values of type `T`, and of recent fetch errors of type `E`.
 pub struct FetchCache<T, E> {
+    /// One slot for each key.
     slots: Mutex<HashMap<String, Arc<FetchCacheSlot<T, E>>>>,
     capacity: usize,
 }

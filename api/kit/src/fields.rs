@@ -32,7 +32,7 @@ use super::{Failure, duration};
 #[allow(deprecated)]
 pub use crate::compat::fields::*;
 
-/// The fields of a request's body or query, as the client sent them. Wiped on drop, and never printed.
+/// The fields of a request's body or query, as the client sent them. Never printed. String values are wiped on drop; names and numbers are not.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct RequestFields(Map<String, Value>);
 
@@ -217,6 +217,7 @@ fn accepts_null<T: DeserializeOwned>(field: &RawField<'_>) -> bool {
     is_accepted(field, |deserializer| T::deserialize(deserializer).err())
 }
 
+/// The part of [`accepts_null`] that is not generic. `decode_error` decodes the struct, and returns its error.
 fn is_accepted(
     field: &RawField<'_>,
     decode_error: fn(StructDeserializer<'_, '_>) -> Option<FieldDecodeError>,
@@ -501,6 +502,7 @@ impl<'a> RawField<'a> {
         )
     }
 
+    /// Replaces a `null` by `value`, which says how to interpret it.
     fn null_as(self, value: RawFieldValue<'a>) -> Self {
         if self.is_null() {
             Self { value, ..self }
@@ -509,6 +511,7 @@ impl<'a> RawField<'a> {
         }
     }
 
+    /// Whether the field counts as sent.
     fn has_value(&self, accepts_null: AcceptsNullFn) -> bool {
         !matches!(self.value, RawFieldValue::Absent) && (!self.is_null() || accepts_null(self))
     }
@@ -607,7 +610,7 @@ impl<'a> RawField<'a> {
             .map(str::trim)
             .filter(|item| !item.is_empty())
             .collect();
-        // `"$A,$B"` with empty variables must not clear a list that restricts something.
+        // A string such as `","`, which `"$A,$B"` yields in a shell with empty variables, must not clear a list that restricts something.
         if items.is_empty() && !text.is_empty() {
             items.push("");
         }
@@ -811,7 +814,7 @@ impl Seconds {
     }
 }
 
-/// A secret string. It is never printed and is wiped on drop. Audit devices hash it.
+/// A secret string. `Debug` omits it, and it is wiped on drop. It is serialized as plaintext, for storage and responses.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret(String);
 

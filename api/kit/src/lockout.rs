@@ -1,8 +1,8 @@
 //! User lockout: failed logins are counted across the cluster, and too many block further attempts for a time.
 //!
 //! Invariants
-//! - Every login that is reported as failed has been counted, because the count is part of its transaction.
-//! - Unknown usernames are counted and locked like existing ones, or lockout would reveal which users exist. They share a bounded number of buckets.
+//! - On a mount with lockout, every wrong guess that is reported to the client has been counted, because the count is part of the login's transaction.
+//! - Unknown usernames are counted and locked like existing ones, or lockout would reveal which users exist. They share 65,536 counters, called buckets, by a hash of the name.
 //! - Unauthenticated clients therefore create at most one record per user or bucket, and a locked-out login causes no write.
 
 use std::{
@@ -55,7 +55,7 @@ impl FailedLogins {
 
 /// Waits until no other login of this user is in flight on this node. Returns `None` if the mount has no lockout.
 ///
-/// Auth methods that verify the password in an external system need this, because retrying a transaction cannot undo its password guess. The request limits bound the number of waiters and their waiting time.
+/// Auth methods that verify the password in an external system need this, because retrying a transaction cannot undo its password guess. The server's limits on requests in flight bound the number of waiters and their waiting time.
 pub async fn acquire_login_lock(cx: Cx<'_>, name: &str) -> Option<OwnedMutexGuard<()>> {
     static LOGIN_LOCKS: Mutex<BTreeMap<String, Weak<Mutex<()>>>> =
         Mutex::const_new(BTreeMap::new());
@@ -149,7 +149,7 @@ pub async fn locked_users(
     Ok(locked)
 }
 
-/// Locks out an imported user as of their last failed login, whether or not the auth method has that user yet.
+/// Locks out an imported user as of their last failed login. It also locks the name's bucket, in case the auth method does not have that user yet.
 pub fn lock(cx: Cx<'_>, name: &str, last_failure_ms: u64) -> Result<(), Failure> {
     let mount = &cx.request.mount;
     let Some(lockout) = mount.lockout else {
@@ -165,7 +165,7 @@ pub fn lock(cx: Cx<'_>, name: &str, last_failure_ms: u64) -> Result<(), Failure>
     cx.store.put(&name, &failures)
 }
 
-/// Lifts a user's lockout and resets the count of failed logins.
+/// Lifts a user's lockout and resets the count of failed logins. The buckets of unknown usernames are not affected.
 pub fn unlock(store: &Transaction<'_>, name: &str) {
     let folded = name.fold_case();
     let legacy = name.legacy_case();

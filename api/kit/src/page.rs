@@ -140,7 +140,7 @@ fn with_pagination_fields(mut schema: Value) -> Value {
     }
 }
 
-/// Extracts the label from a stored record. The error names the kind of record that is malformed.
+/// Extracts the label from a stored record: the field by which it is listed, see [`Labeled`]. The error names the kind of record that is malformed.
 pub type LabelFn = fn(&[u8]) -> Result<String, &'static str>;
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ pub type Augmentation = fn(&mut [u8]) -> bool;
 
 static AUGMENTATION: OnceLock<Augmentation> = OnceLock::new();
 
-/// Applies `mix` to all random bytes that this module generates from now on. Only the first call in a process has an effect.
+/// Applies `mix` to all random bytes that this module generates from now on. While its source is unavailable, generation continues with the system's bytes alone. Only the first call in a process has an effect.
 pub fn augment_entropy(mix: Augmentation) {
     AUGMENTATION.get_or_init(|| mix);
 }

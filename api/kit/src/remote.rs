@@ -1,8 +1,8 @@
 //! Outbound HTTP requests, for example to identity providers, the Kubernetes API and CRL distribution points.
 //!
 //! Invariants
-//! - The destination is configured by an operator, or named by a party that the operator trusts. Clients never supply an address.
-//! - A server must present a certificate that the request's [`ServerTrust`] accepts. Verification cannot be disabled.
+//! - Callers ensure that the destination is configured by an operator, or named by a party that the operator trusts. A client can at most choose among a cloud's own endpoints, as in `auth/aws`.
+//! - With HTTPS, a server must present a certificate that the request's [`ServerTrust`] accepts. Verification cannot be disabled. Plain HTTP is accepted, unless the caller rejects it.
 //! - Redirects are followed only within the same origin, so that neither secrets nor queries reach another server.
 //! - Every attempt is limited to [`REQUEST_TIMEOUT`] and to a bounded response size. A request is retried only if it has a [`Retry`].
 //! - Proxies come from the environment: `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. As in Go, a loopback address is never reached through one.
@@ -40,7 +40,7 @@ const DEFAULT_MAX_RESPONSE_BYTES: usize = 1 << 20;
 const MAX_REDIRECTS: usize = 5;
 /// Maximum number of cached HTTP clients. Each has the connection pool for one trust and proxy configuration.
 const MAX_CLIENTS: usize = 64;
-/// Maximum delay before the first retry. It doubles up to [`MAX_BACKOFF`].
+/// The delay before the first retry, which jitter shortens by up to half. It doubles up to [`MAX_BACKOFF`].
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 /// No retry starts later than this after the first attempt, so that the outbound request finishes well before the client's request times out.

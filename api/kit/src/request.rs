@@ -61,7 +61,7 @@ impl Operation {
 pub struct Capabilities(pub u16);
 
 impl Capabilities {
-    /// `deny`: forbids everything, whatever other policies grant.
+    /// `deny`: forbids everything, whatever other policies grant. The core clears the other bits then, so [`Capabilities::contains`] need not test it.
     pub const DENY: Self = Self(1);
     /// `create`: a write to an object that does not exist, on an endpoint with an existence check.
     pub const CREATE: Self = Self(1 << 1);

@@ -12,7 +12,7 @@ pub use super::json_text::{
 };
 use super::{Failure, Lease, TokenSettings};
 
-/// How `data` is embedded in the HTTP response body.
+/// How `data` is embedded in the HTTP response body. The envelope is the JSON object around it, with `request_id`, `lease_id` and so on; it has nothing to do with the envelopes of seal wrap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Envelope {
     /// Vault's standard envelope, with the object under `data`.
@@ -131,7 +131,7 @@ impl<R: IntoResponse> IntoResponse for Option<R> {
     }
 }
 
-/// A handler that returns `Ok(Err(failure))` fails the request but commits its writes. One that returns `Err(failure)` writes nothing.
+/// A handler that returns `Ok(Err(failure))` fails the request but commits its writes. One that returns `Err(failure)` discards its buffered writes.
 impl<R: IntoResponse> IntoResponse for Result<R, Failure> {
     type Body = R::Body;
 

@@ -74,7 +74,7 @@ pub struct Row {
     pub has_effects: bool,
     /// Whether the endpoint changes the mount table: see [`Endpoint::changes_mounts`](crate::Endpoint::changes_mounts).
     pub changes_mounts: bool,
-    /// Whether the endpoint changes credentials in an external system or rotates a key: see [`Endpoint::changes_external_system`](crate::Endpoint::changes_external_system).
+    /// Whether the endpoint changes credentials in an external system or rotates a key, and so is rejected while an import is not yet activated: see [`Endpoint::changes_external_system`](crate::Endpoint::changes_external_system).
     pub changes_other_system: bool,
     /// Whether a write requires `create` instead of `update` if its object does not exist: see [`Endpoint::existence_check`](crate::Endpoint::existence_check).
     pub checks_existence: bool,

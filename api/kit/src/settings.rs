@@ -82,7 +82,7 @@ impl TokenSettings {
     }
 }
 
-/// Declares the struct for a role or user of an auth method: its own fields, plus the token fields that all auth methods share. The struct gets the methods `settle_at`, which must be called before it is stored, and `token_settings`.
+/// Declares the struct for a role or user of an auth method: its own fields, plus the token fields that all auth methods share. The struct gets the methods `settle_at`, which normalizes and validates it and must be called before it is stored, and `token_settings`.
 #[macro_export]
 macro_rules! with_token_settings {
     (

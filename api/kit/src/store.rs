@@ -2,7 +2,8 @@
 //!
 //! Invariants
 //! - No path can refer to data outside the mount.
-//! - A request's writes are committed atomically, and only if nothing in its read set has changed.
+//! - A transaction's writes are committed atomically, and only if no value in its read set has changed. A request is one transaction, unless it calls [`Transaction::commit_now`] or [`Transaction::commit_pending_lease`].
+//! - Untracked reads are not in the read set, and neither are listings, except for whole listings of a [versioned](StoredRecord::VERSIONED) folder.
 
 mod pages;
 
@@ -46,7 +47,9 @@ pub type ParseFn = fn(&[u8]) -> Result<(ParsedValue, usize), &'static str>;
 /// The committed data of a mount, on which a [`Transaction`] is built. Paths are relative to the mount.
 #[async_trait]
 pub trait StorageView: Send + Sync {
-    /// Reads the value at `path`. `seal_wrap` must be the same as when it was written.
+    /// Reads the value at `path`. `seal_wrap` says whether the engine marks the value for seal wrap, and must be the same as when it was written.
+    ///
+    /// If it is set and the mount has always had seal wrap, the core rejects a value that lacks that layer. Otherwise it accepts the value with or without seal wrap.
     async fn get(&self, path: &str, seal_wrap: bool) -> Result<Option<StoredValue>, Failure>;
 
     /// Returns the parsed value at `path`, which must not be seal-wrapped, and its `mod_index`.
@@ -79,7 +82,7 @@ pub trait StorageView: Send + Sync {
         Ok(page.select(self.list(folder).await?))
     }
 
-    /// A page of the sorted labels of the records in `folder`, which must not be seal-wrapped. Labels may be cached from an earlier request, so a folder must always be read with the same `label`.
+    /// A page of the sorted [labels](Labeled) of the records in `folder`, which must not be seal-wrapped. Labels may be cached from an earlier request, so a folder must always be read with the same `label`.
     async fn labels_page(
         &self,
         folder: &str,
@@ -119,17 +122,17 @@ pub trait StorageView: Send + Sync {
         crate::feature::MIN_LEVEL
     }
 
-    /// Whether an engine may keep the mount's secrets in memory for later requests.
+    /// Whether an engine may keep the mount's secrets in memory for later requests. False for a mount with direct seal wrap whose cache is off.
     fn may_cache_secrets(&self) -> bool {
         true
     }
 
-    /// Whether the data belongs to an import that has not been activated. No key may be rotated then: the source lacks the new version, and discarding the import destroys it.
+    /// Whether the data belongs to an import that is not yet activated (a "rehearsal"), while the source server is still in use. No key may be rotated then: the source lacks the new version, and discarding the import destroys it.
     fn is_import_rehearsal(&self) -> bool {
         false
     }
 
-    /// Commits `read_write_set` before the request completes, together with a pending `lease` if one is given: see [`Transaction::commit_now`] and [`Transaction::commit_pending_lease`].
+    /// Commits `read_write_set` before the request completes, together with a provisional `lease` if one is given: see [`Transaction::commit_now`] and [`Transaction::commit_pending_lease`].
     async fn commit(
         &self,
         read_write_set: ReadWriteSet,
@@ -141,7 +144,7 @@ pub trait StorageView: Send + Sync {
         ))
     }
 
-    /// Deletes the request's pending lease without revoking it: see [`Transaction::discard_pending_lease`].
+    /// Deletes the request's provisional lease without revoking its credential: see [`Transaction::discard_pending_lease`].
     async fn withdraw(&self) -> Result<(), Failure> {
         Ok(())
     }
@@ -154,7 +157,7 @@ pub struct StorageWrite {
     pub path: String,
     /// The new value, or `None` to delete it.
     pub value: Option<ZeroizingVec>,
-    /// Whether the value is seal-wrapped, if the mount has seal wrap enabled.
+    /// Whether the value is seal-wrapped, if the mount has seal wrap enabled. Unrelated to response wrapping.
     pub wrapped: bool,
 }
 
@@ -177,7 +180,7 @@ pub struct Transaction<'a> {
 pub trait StoredRecord: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The folder's path, without a trailing slash.
     const FOLDER: &'static str;
-    /// Whether the records are seal-wrapped, if the mount has seal wrap enabled.
+    /// Whether the records are seal-wrapped, if the mount has seal wrap enabled. Unrelated to response wrapping.
     const WRAPPED: bool = false;
     /// Whether the folder has a version that every change rewrites, so that a listing can be a precondition of the commit. Use it for small folders whose content decides who may log in. A write request that lists any other folder is executed on the leader.
     const VERSIONED: bool = false;
@@ -220,7 +223,7 @@ impl<T: StoredRecord> Storable for T {
     }
 }
 
-/// A record that is listed by one of its fields, and stored under another name.
+/// A record that is listed by one of its fields, its *label*, and stored under another name. For example, an entity is stored under its ID and listed by its name.
 pub trait Labeled: Storable {
     /// Returns the field by which the record is listed. It must not be a secret, because it stays in memory while clients page through the list.
     fn label(self) -> String;
@@ -286,7 +289,7 @@ impl<'a> Transaction<'a> {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Commits the writes so far, provided that nothing that was read has changed. Only endpoints that run on the leader can call it.
+    /// Commits the writes so far, provided that nothing that was read has changed. On a follower it fails with [`Failure::NotLeader`], and the request is executed again on the leader.
     ///
     /// Call it before changing an external system, with a record of that intent among the writes, so that a crash leaves a trace for recovery. The rest of the request is a new transaction, and the handler finds the intent record if it is retried.
     pub async fn commit_now(&self) -> Result<(), Failure> {
@@ -294,7 +297,7 @@ impl<'a> Transaction<'a> {
         self.storage.commit(read_write_set, None).await
     }
 
-    /// Like [`Transaction::commit_now`], and also commits `lease` as pending. Call it at most once per request, before creating the credential in an external system.
+    /// Like [`Transaction::commit_now`], and also commits `lease` as a provisional lease: one whose credential may not exist yet. Call it at most once per request, before creating the credential in an external system.
     ///
     /// Unless a response with this lease is committed within [`PENDING_LEASE_TIMEOUT`](super::lease::PENDING_LEASE_TIMEOUT), the lease is revoked. The credential must therefore be created within [`EXTERNAL_CALL_TIMEOUT`](super::lease::EXTERNAL_CALL_TIMEOUT), and revoking a credential that was never created must succeed.
     pub async fn commit_pending_lease(&self, lease: &Lease) -> Result<(), Failure> {
@@ -302,7 +305,7 @@ impl<'a> Transaction<'a> {
         self.storage.commit(read_write_set, Some(lease)).await
     }
 
-    /// Deletes the [pending lease](Transaction::commit_pending_lease) without revoking it. Call it when the request knows that it has created nothing, because the revocation could hit another object of the same name.
+    /// Deletes the [provisional lease](Transaction::commit_pending_lease) without revoking its credential. Call it when the request knows that it has created nothing, because the revocation could hit another object of the same name.
     pub async fn discard_pending_lease(&self) -> Result<(), Failure> {
         self.storage.withdraw().await
     }
@@ -514,7 +517,7 @@ impl<'a> Transaction<'a> {
         self.storage.list_versioned(&path).await
     }
 
-    /// A page of the sorted labels of all `T`s.
+    /// A page of the sorted [labels](Labeled) of all `T`s.
     pub async fn labels_page<T: Labeled>(&self, page: &Page) -> Result<Vec<String>, Failure> {
         const { assert!(!T::WRAPPED, "a secret must not stay in memory") };
         let label: LabelFn = |stored| T::decode(stored).map(T::label).ok_or(T::FOLDER);

@@ -175,7 +175,7 @@ impl<E: Sync + 'static> Endpoint<E> {
         self
     }
 
-    /// Declares effects outside the request's transaction: the handler commits by itself, changes the node, or calls an external system. The use of a token with a use limit is therefore committed before the handler runs.
+    /// Declares effects outside the request's transaction: the handler commits by itself, changes the node, or calls an external system. For a token with a limited number of uses, the core therefore commits the decrement before the handler runs.
     #[must_use]
     pub fn with_side_effects(mut self) -> Self {
         self.row.has_effects = true;
@@ -196,14 +196,14 @@ impl<E: Sync + 'static> Endpoint<E> {
         self
     }
 
-    /// Declares that the handler creates or rotates credentials in an external system. The endpoint is rejected while an import is not activated.
+    /// Declares that the handler creates or rotates credentials in an external system. The endpoint is rejected while the data is that of an import that is not yet activated.
     #[must_use]
     pub fn changes_external_system(mut self) -> Self {
         self.row.changes_other_system = true;
         self
     }
 
-    /// Declares that the handler adds a version to a key. The endpoint is treated like one that [changes an external system](Endpoint::changes_external_system).
+    /// Declares that the handler adds a version to a key. Like one that [changes an external system](Endpoint::changes_external_system), the endpoint is rejected while an import is not yet activated.
     #[must_use]
     pub fn rotates_key(self) -> Self {
         self.changes_external_system()
@@ -808,7 +808,7 @@ impl<E: Sync + 'static> Endpoints<E> {
 
         endpoint.row.add_fields(request.fields, &mut raw_fields);
         match &endpoint.existence_check {
-            // The check is skipped if the token has both `create` and `update`. It runs in the request's transaction, so its reads are preconditions of the commit.
+            // The check is skipped if the token has both `create` and `update`. It runs in the request's transaction, so its reads are preconditions of the commit, and can cause a write conflict even if the handler reads nothing.
             Some(exists)
                 if request.operation == Operation::Write && has_capability != can_create =>
             {

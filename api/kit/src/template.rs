@@ -21,7 +21,7 @@ pub use crate::compat::template::*;
 const MAX_TEMPLATE_BYTES: usize = 4096;
 /// Limit on the output, and on every intermediate string.
 const MAX_OUTPUT_BYTES: usize = 64 << 10;
-/// The cursor, which is treated as a variable that `with` declares.
+/// Go's "dot", the current value. It is treated as a variable that `with` declares.
 const DOT: &str = ".";
 /// The variable that holds the fields.
 const ROOT: &str = "$";
@@ -30,6 +30,7 @@ const ROOT: &str = "$";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsernameTemplate {
     nodes: Vec<TemplateNode>,
+    /// See [`UsernameTemplate::is_extended`].
     is_extended: bool,
 }
 

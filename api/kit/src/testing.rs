@@ -309,7 +309,7 @@ impl MemoryStorageView {
         self.state().feature_level = Some(level);
     }
 
-    /// Returns the pending leases that were committed since the last call and not discarded.
+    /// Returns the provisional leases that were committed since the last call and not discarded.
     #[must_use]
     pub fn take_pending_leases(&self) -> Vec<Lease> {
         std::mem::take(&mut self.state().pending_leases)
@@ -407,7 +407,7 @@ impl StorageView for MemoryStorageView {
         Ok(names)
     }
 
-    /// Unlike in the server, pending leases are never revoked.
+    /// Unlike in the server, provisional leases are never revoked.
     async fn commit(
         &self,
         read_write_set: ReadWriteSet,

@@ -1,4 +1,4 @@
-//! Parses responses of AWS's query APIs. The whole response must be the expected document: one that only contains it is rejected (CVE-2020-16250).
+//! Parses responses of AWS's query APIs. Elements are selected by their exact path from the root, so a document that merely contains the expected one is not accepted (CVE-2020-16250).
 
 use roxmltree::{Document, Node};
 use strongroom_kit::{remote::OutboundResponse, table::is_generic_name};
@@ -9,7 +9,7 @@ pub const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const MAX_TAGS: usize = 500;
 const MAX_DEPTH: usize = 32;
 
-/// Whether elements nest at most 32 levels deep. Comments and the like, which could hide tags from this count, are refused.
+/// Whether elements nest at most 32 levels deep. Also `false` if there is a comment, CDATA, a DTD or a processing instruction, which could hide tags from this count.
 #[must_use]
 pub fn is_shallow(xml: &str) -> bool {
     let mut depth = 0_usize;

@@ -4,7 +4,7 @@
 //! and Container Apps, the managed identity of a virtual machine (IMDS).
 //!
 //! Invariants
-//! - Only the environment of the process names files, and the endpoints that receive the machine's secrets.
+//! - Only the environment of the process names files, or redirects the machine's secrets. Callers of [`AzureCredentials::from_host`] must not pass an authority that a mount's settings have named.
 //! - If a configured source fails, that is an error: the next source would be a different identity.
 //! - No error holds a secret or a token.
 

@@ -21,13 +21,13 @@ use crate::access_token;
 const API_NAME: &str = "Google's IAM Credentials API";
 const API_URL: &str = "https://iamcredentials.googleapis.com";
 
-/// A service account on which other credentials have the role Service Account Token Creator.
+/// A service account to impersonate. The caller's own credentials need the role Service Account Token Creator on it.
 pub struct Impersonation<'a> {
     /// Its email address or unique ID.
     pub principal: &'a str,
     /// The Workspace user on whose behalf it acts, or empty.
     pub subject: &'a str,
-    /// Replaces the addresses of the IAM Credentials API and of the token endpoint. It receives a token of the other credentials.
+    /// Replaces the addresses of the IAM Credentials API and of the token endpoint. This server is sent an access token of the caller's own credentials.
     pub base_url: Option<&'a str>,
 }
 

@@ -79,7 +79,7 @@ impl GoogleCredentials {
     /// Parses JSON that may have come through the API: a service account key, or an `authorized_user`.
     ///
     /// # Errors
-    /// It is neither. An `external_account` is refused, because it names a local file and the server that receives it.
+    /// It is neither. An `external_account` is rejected, because it names a local file and a server to send that file to.
     pub fn from_json(json: &str) -> Result<Self, CredentialsError> {
         let credentials = Self::from_trusted_json(json)?;
         if matches!(

@@ -1,4 +1,4 @@
-//! Stores login MFA that comes from another server.
+//! Stores the login MFA that `operator import` has read from Vault or OpenBao.
 
 use strongroom_kit::{Failure, Secret, Transaction, table::is_generic_name};
 

@@ -79,7 +79,7 @@ pub enum MfaOutcome {
     Wrong(String),
 }
 
-/// Validates `passcodes` against `constraints`. The caller must commit the transaction whatever the outcome, because it records used codes and failed attempts.
+/// Validates `passcodes` against `constraints`. `now` is in seconds since the Unix epoch. The caller must commit the transaction whatever the outcome, because it records used codes and failed attempts.
 pub async fn validate_mfa(
     store: &Transaction<'_>,
     constraints: &MfaConstraints,
@@ -130,6 +130,7 @@ pub async fn validate_mfa(
     Ok(MfaOutcome::Right)
 }
 
+/// Checks the one code in `codes`, and records its use or the failure. The inner error is the reason for a rejection.
 async fn validate_passcode(
     store: &Transaction<'_>,
     method: &MfaMethodRecord,
@@ -213,7 +214,7 @@ impl StoredRecord for PendingMfaLogin {
     const FOLDER: &str = "mfa-login";
 }
 
-/// Stores a pending login, and returns its MFA request ID. Logins are stored in folders by expiry time, so that each call can find and delete abandoned ones.
+/// Stores a pending login, and returns its MFA request ID. Logins are stored in one folder for each five minutes of expiry time, so that each call can find and delete abandoned ones.
 pub async fn store_pending_login(
     store: &Transaction<'_>,
     mut login: PendingMfaLogin,

@@ -264,7 +264,7 @@ pub(crate) async fn update_method(
     cx.store.put(&method.id, &method)
 }
 
-/// Deletes a method and the secrets of all its entities, unless an enforcement uses it.
+/// Deletes a method and the secrets of this namespace's entities, unless an enforcement uses it. Secrets that entities of child namespaces have for the method remain stored.
 pub(crate) async fn delete_method(cx: Cx<'_>, params: MfaMethodIdRequest) -> Result<(), Failure> {
     if cx
         .store
@@ -314,7 +314,7 @@ struct TotpEnrollmentResponse {
     url: Secret,
 }
 
-/// Loads a method of this namespace or of a parent, whose enforcements also apply to the entities here.
+/// Loads a method of an ancestor namespace, whose enforcements also apply to the entities here, or else of this namespace.
 async fn load_own_or_inherited_method(cx: Cx<'_>, id: &str) -> Result<MfaMethodRecord, Failure> {
     if is_generic_name(id)
         && let Some(stored) = cx

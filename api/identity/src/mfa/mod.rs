@@ -7,10 +7,11 @@
 //! | `merge.rs` | the secrets of merged entities |
 //! | `enforcements.rs` | which logins require MFA |
 //! | `logins.rs` | for the rest of the server: the MFA that a login requires, and its validation |
+//! | `import.rs` | stores the records of `operator import` |
 //!
 //! Invariants
-//! - TOTP secrets are seal-wrapped.
-//! - A code is accepted only once. Too many invalid codes lock the entity out, for all logins and on all nodes.
+//! - TOTP secrets are seal-wrapped, if the mount has seal wrap.
+//! - A code is accepted only once. Too many invalid codes lock the entity out of that MFA method for a time, for all logins and on all nodes.
 
 mod enforcements;
 pub(super) mod import;

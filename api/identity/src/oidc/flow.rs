@@ -6,7 +6,7 @@
 //!
 //! Invariants
 //! - A code is valid once, for five minutes, and only for the client that it was issued to. An exchange that fails a check of the code also consumes it.
-//! - An access token lets one client read the claims of one entity, and grants nothing else on this server. It is signed, not stored.
+//! - An access token lets its bearer read the claims of one entity at `userinfo`, and grants nothing else on this server. It is signed, not stored.
 
 use aws_lc_rs::constant_time;
 use base64::{
@@ -32,7 +32,7 @@ use crate::ResolvedIdentity;
 /// How long an authorization code is valid.
 const CODE_TTL_SECS: u64 = 300;
 
-/// The request that an authorization code was issued for. Stored in folders by expiry time, so that unused codes can be found and deleted.
+/// The request that an authorization code was issued for. Stored under the code's hash, in one folder for each five minutes of expiry time, so that unused codes can be found and deleted.
 #[derive(Serialize, Deserialize)]
 struct AuthorizationCodeRecord {
     provider: String,
@@ -81,7 +81,7 @@ fn invalid_request(description: &str) -> OAuthProtocolError {
     oauth_error("invalid_request", description)
 }
 
-/// A protocol error is returned as a JSON object without an envelope. The request's writes are still committed, so a code stays consumed.
+/// A protocol error is returned as a plain JSON object, not in Vault's format. The request's writes are still committed, so a code stays consumed.
 enum OidcFlowError {
     Protocol(OAuthProtocolError),
     Failure(Failure),
@@ -539,6 +539,7 @@ struct OidcIdTokenClaims<'a> {
     nonce: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     auth_time: Option<u64>,
+    /// The claims of the requested scopes.
     #[serde(flatten)]
     more: Map<String, Value>,
 }
@@ -625,6 +626,7 @@ pub(crate) struct OidcProviderPath {
 #[derive(Serialize)]
 struct OidcUserInfoResponse {
     sub: String,
+    /// The claims of the access token's scopes.
     #[serde(flatten)]
     more: Map<String, Value>,
 }

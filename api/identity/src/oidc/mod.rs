@@ -1,4 +1,14 @@
-//! `oidc/…`: signed identity tokens that third parties can verify (OpenID Connect).
+//! `oidc/…`: signed identity tokens that third parties can verify, and the OIDC provider through which users log in to other applications.
+//!
+//! | file | |
+//! |---|---|
+//! | this file, `roles.rs` | identity tokens: issuing, introspection and roles |
+//! | `provider.rs`, `clients.rs`, `records.rs` | the provider's configuration |
+//! | `flow.rs` | the provider's authorization code flow |
+//! | `keys.rs`, `named_key.rs`, `successor.rs` | named keys and their rotation |
+//! | `signing.rs` | generating keys, signing and verifying |
+//! | `template.rs` | claims templates |
+//! | `import.rs`, `jwk.rs` | store the records and keys of `operator import` |
 
 mod clients;
 mod flow;

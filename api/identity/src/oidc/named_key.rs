@@ -1,6 +1,6 @@
-//! Stored named keys. Each is a sequence of signing keys: the current one signs, the next is already published, and retired ones stay published until all of their tokens have expired.
+//! Stored named keys. Each is a sequence of signing keys: the current one signs, the next is already published, and retired ones stay published for a verification TTL. That covers all their tokens, unless an operator shortens it.
 //!
-//! A key is rotated when it is used after its rotation time, so no timer is needed. A verifier that caches the public keys has seen the new one before it signs.
+//! A key is rotated when it is used after its rotation time, so no timer is needed. Verifiers that cache the public keys can fetch the next key before it signs, except for a new named key or after a change of algorithm.
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, Seconds, StoredRecord, Transaction};
@@ -75,7 +75,7 @@ impl NamedKey {
         signing.chain(self.retired.iter().map(|(id, _)| id.as_str()))
     }
 
-    /// Returns the current signing key, after generating or rotating the keys if that is due.
+    /// Returns the current signing key, after generating or rotating the keys if that is due. Existing keys are not rotated while an import is not yet activated.
     pub(crate) async fn rotate_if_due(
         &mut self,
         store: &Transaction<'_>,
@@ -132,6 +132,7 @@ impl NamedKey {
         Ok(private)
     }
 
+    /// Drops the private `key`, and keeps its public key published for `verification_ttl`.
     pub(super) async fn retire(
         &mut self,
         store: &Transaction<'_>,

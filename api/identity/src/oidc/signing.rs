@@ -93,7 +93,7 @@ pub(crate) struct OidcPrivateKey {
     /// The `kid` of tokens.
     pub(crate) id: String,
     pub(super) algorithm: OidcSigningAlgorithm,
-    /// PKCS#8 in base64.
+    /// PKCS#8 in base64url.
     pub(super) key: Secret,
 }
 
@@ -101,7 +101,7 @@ pub(crate) struct OidcPrivateKey {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct OidcPublicKey {
     pub(super) algorithm: OidcSigningAlgorithm,
-    /// The key in the form that aws-lc-rs verifies with, in base64.
+    /// The key in the form that aws-lc-rs verifies with, in base64url.
     pub(super) key: String,
     /// The same key as it is published: a JSON Web Key (RFC 7517).
     pub(crate) jwk: BTreeMap<String, String>,
@@ -119,7 +119,7 @@ fn crypto_failure<E>(_: E) -> Failure {
     )
 }
 
-/// Generates a signing key. RSA takes some tenths of a second, so it runs off the async runtime.
+/// Generates a signing key. RSA takes some tenths of a second, so it runs in the CPU pool.
 pub(crate) async fn generate_key_pair(
     algorithm: OidcSigningAlgorithm,
 ) -> Result<(OidcPrivateKey, OidcPublicKey), Failure> {

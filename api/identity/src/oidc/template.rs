@@ -1,4 +1,4 @@
-//! Claims templates of roles and scopes: JSON objects with placeholders for an entity's attributes, such as `{{identity.entity.name}}`. Values are inserted as JSON, so that no name or metadata of an entity, alias or group can change the other claims.
+//! Claims templates of roles and scopes: JSON objects with placeholders for an entity's attributes, such as `{{identity.entity.name}}`. Values are inserted as JSON, with their own quotes and escapes. Where a placeholder stands for a whole JSON value, no name or metadata of an entity, alias or group can therefore change the other claims.
 
 use serde_json::{Map, Value, json};
 use strongroom_kit::{Failure, duration, fields::StringMap};

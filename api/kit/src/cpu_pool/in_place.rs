@@ -24,7 +24,7 @@ static THREADS: LazyLock<Option<ThreadPool>> = LazyLock::new(|| {
     threads.build().ok()
 });
 
-/// Runs `work` immediately. If it `is_heavy`, it does not block other tasks. Use it for the later stages of a request that [`run_in_place_limited`] has already throttled.
+/// Runs `work` without waiting in a queue. If it `is_heavy`, it runs on the separate threads, so that it does not block other tasks. Use it for the later stages of a request that [`run_in_place_limited`] has already throttled.
 pub fn run_in_place<T: Send>(is_heavy: bool, work: impl FnOnce() -> T + Send) -> T {
     let mut work = Some(work);
     let mut result = None;
@@ -53,7 +53,7 @@ fn run_once(is_heavy: bool, work: &mut (dyn FnMut() + Send)) {
     }
 }
 
-/// Like [`run_in_place`], but heavy work is limited to the concurrency of one queue of the pool. The request limits bound the number of waiters.
+/// Like [`run_in_place`], but heavy work is limited to the concurrency of one queue of the pool. The server's limits on requests in flight bound the number of waiters.
 pub async fn run_in_place_limited<T: Send>(is_heavy: bool, work: impl FnOnce() -> T + Send) -> T {
     let _permit = if is_heavy {
         Box::pin(PERMITS.acquire()).await.ok()

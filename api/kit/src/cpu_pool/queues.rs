@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A queue counts as full once its oldest job has waited this long: a new job would only reach its request's deadline.
+/// A queue counts as full once its oldest job has waited this long: a new job's request would time out before the job starts.
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(30);
 
 pub(super) type CpuJob = Box<dyn FnOnce() + Send>;

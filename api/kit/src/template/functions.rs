@@ -7,13 +7,13 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use super::{MAX_OUTPUT_BYTES, check_output_length, timestamp};
 use crate::{Failure, case::Case as _, crypto::Sha256, random};
 
-/// The functions that Vault adds, and `printf`.
+/// The functions that version 0.1.0 has: those that Vault adds to Go's, and `printf`.
 #[rustfmt::skip]
 const BASIC_FUNCTIONS: [&str; 13] = [
     "base64", "lowercase", "printf", "random", "replace", "sha256", "timestamp", "truncate", "truncate_sha256", "unix_time",
     "unix_time_millis", "uppercase", "uuid",
 ];
-/// Go's other built-in functions.
+/// Go's other built-in functions, which version 0.1.0 rejects.
 #[rustfmt::skip]
 const EXTENDED_FUNCTIONS: [&str; 14] = ["and", "eq", "ge", "gt", "index", "le", "len", "lt", "ne", "not", "or", "print", "slice", "urlquery"];
 

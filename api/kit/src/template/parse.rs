@@ -61,6 +61,7 @@ struct TemplateParser<'t> {
     fields: &'t [&'t str],
     /// The variables in scope.
     variables: Vec<String>,
+    /// Whether the template has syntax that version 0.1.0 rejects.
     is_extended: bool,
 }
 

@@ -1,6 +1,6 @@
 //! Critical certificate extensions that an operator has chosen to ignore.
 //!
-//! webpki has no such setting. It is therefore given copies of the certificates in which only the `critical` flag of those extensions is cleared, and algorithms that verify a copy's signature over the original bytes. webpki still performs every check itself, and enforces an extension that it knows, such as name constraints, with or without the flag.
+//! webpki has no such setting. It is therefore given *relaxed* copies of the certificates, in which only the `critical` flag of those extensions is cleared, and algorithms that verify a copy's signature over the original bytes. webpki still performs every check itself, and enforces an extension that it knows, such as name constraints, with or without the flag.
 
 use rustls_pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,

@@ -157,6 +157,7 @@ fn is_valid_at(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
     now.is_some_and(|now| certificate.validity().is_valid_at(now))
 }
 
+/// Whether `certificate` is valid at `now`, and its extended key usage, if it has one, allows `usage`.
 fn is_usable(certificate: &X509Certificate<'_>, usage: CertificatePurpose, now: UnixTime) -> bool {
     let allows_usage = certificate.extended_key_usage().is_ok_and(|extension| {
         extension.is_none_or(|extension| {

@@ -1,4 +1,4 @@
-//! TLS for every connection with an outside party: one verifier for servers, one for clients.
+//! TLS for connections with outside parties: one verifier for servers, one for clients. The MySQL driver has its own.
 //!
 //! They verify as rustls does, and also accept what Vault accepts and the usual OpenSSL commands produce: a certificate that is itself
 //! listed as trusted, an X.509 version 1 certificate, and an end-entity certificate with `CA:TRUE`.

@@ -14,7 +14,7 @@ use crate::source::{
 };
 
 const ECS_HOST: &str = "169.254.170.2";
-/// Besides loopback, the only hosts that get a container's token without TLS.
+/// Besides loopback, the only hosts that are sent a container's authorization token without TLS.
 const CONTAINER_HOSTS: [&str; 3] = [ECS_HOST, "169.254.170.23", "[fd00:ec2::23]"];
 const IMDS_URL_V4: &str = "http://169.254.169.254";
 const IMDS_URL_V6: &str = "http://[fd00:ec2::254]";

@@ -1,10 +1,10 @@
-//! Finds the AWS credentials of the machine, for `auth/aws`, `auto_join` and the `awskms` seal.
+//! Finds the AWS credentials of the machine, for `auth/aws`, `auto_join`, backup buckets and the `awskms` seal.
 //!
 //! Sources, in order: environment variables, profile files, web identity, container credentials, IMDSv2. Callers with a configured key do not use these sources.
 //!
 //! Invariants
 //! - Files and endpoints come only from the environment of the process, never from a mount's settings.
-//! - If a configured source fails, that is an error: the next source would be a different identity.
+//! - If a configured source fails, that is an error: the next source would be a different identity. As in the SDKs, an access key with only one of its two variables, and an unreadable file of the default profile, count as not configured.
 //! - Nothing is cached: token files are replaced while the server runs.
 //! - No error holds a key or a token.
 
@@ -29,7 +29,7 @@ use super::{sigv4::SigV4Signer, xml};
 pub use crate::compat::aws_credentials::*;
 pub use crate::source::{CredentialsError, Environment};
 
-/// The size limit of a profile or token file.
+/// Of a profile or token file, only this much is read.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// An access key. The serialized field names are those of the metadata services.
