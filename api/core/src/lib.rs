@@ -4,8 +4,8 @@
 //!
 //! Invariants
 //! - This crate knows neither `raft` nor `seal`; everything it needs of them is a trait in [`ports`].
-//! - It knows no engine, auth method or console; `strongroom-api` registers them as a [`catalog::Catalog`].
-//! - Plaintext exists only between decoding a request and encrypting for storage, or between decrypting and responding.
+//! - It depends on no engine but the identity store, and on no auth method or console; `strongroom-api` registers them as a [`catalog::Catalog`].
+//! - Values are encrypted before they reach the store. Plaintext exists only in memory, in requests and in caches such as those of tokens and policies, unless an audit device is configured to record it.
 #![cfg_attr(
     test,
     allow(

@@ -4,7 +4,7 @@ use std::{io, ops::Deref};
 
 use zeroize::Zeroize as _;
 
-/// Size at which a batch is full. An emptied buffer keeps at most twice this capacity.
+/// Size at which a batch of records is full. A buffer that is reused for batches keeps at most twice this capacity.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
 
 /// Wipes what it held when it grows, is truncated or is dropped. Its spare capacity never holds data, so only used bytes are wiped.

@@ -2,7 +2,7 @@
 //!
 //! `…,"chain":{"number":7,"previous":"<64 hex digits>","hash":"<64 hex digits>"}}`
 //!
-//! `hash` is the SHA-256 of everything in the line before `,"hash":`. If any of this changes, existing files can no longer be verified.
+//! `hash` is the SHA-256 of everything in the line before `,"hash":`; no key is involved. If this format changes, existing files can no longer be verified.
 
 use std::io::Write as _;
 

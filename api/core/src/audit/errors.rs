@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-/// Ends the note `(N …)` that the pipeline appends to a message when it has left requests unrecorded.
+/// Ends the note `(N …)` that the pipeline appends to a message after it has skipped the records of unauthenticated requests.
 const SUPPRESSED_NOTE_SUFFIX: &str = " earlier requests without a valid token were not recorded)";
 /// Replaces a message that contains none of the [`SAFE_PHRASES`].
 const FALLBACK_MESSAGE: &str = "request failed";

@@ -54,16 +54,16 @@ pub(super) enum NumberHashing {
     Hashed { except: &'static [&'static str] },
 }
 
-/// Appends a JSON text to `out`, on one line, with hashes in place of its values. Field names, booleans and `null` are unchanged. It neither recurses nor builds a tree, so neither depth nor size matters, and no copy of a value is left behind.
+/// Appends a JSON text to `out`, on one line, with hashes in place of its values. Field names, booleans and `null` are unchanged. It neither recurses nor builds a tree, so deep nesting cannot overflow the stack, and no copy of a value is left behind.
 ///
-/// Returns `None` if the text is not JSON, or if `out` would exceed `max_len`. The caller must then discard what was appended.
+/// Returns `None` if the text has something that is not a JSON token (the grammar is not checked), or if `out` would exceed `max_len`. The caller must then discard what was appended.
 pub(super) fn hash_json_values(
     json: &[u8],
     rules: HashingRules<'_>,
     out: &mut AuditBuffer,
     max_len: usize,
 ) -> Option<()> {
-    // For each open object or array, whether its values are written unhashed.
+    // For each open object or array, whether its current value is written unhashed.
     let mut is_plaintext_stack = vec![false];
     let mut scratch = AuditBuffer::default();
     let mut hashes_numbers = matches!(rules.numbers, NumberHashing::Hashed { .. });

@@ -1,4 +1,4 @@
-//! Writes the JSON objects of a record. Empty values, 0 and `false` are left out, as in Vault.
+//! Writes the JSON objects of a record. Empty strings and lists, 0 and `false` are left out, as in Vault.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -59,7 +59,7 @@ impl<'o> JsonObjectWriter<'o> {
         self.out.extend_from_slice(json);
     }
 
-    /// Adds a field whose value `write` appends, in at most `max_bytes` bytes, and returns whether it did. `write` is given the length that the buffer may reach. If it returns `None`, nothing is added.
+    /// Adds a field whose value `write` appends, in at most `max_bytes` bytes, and returns whether it did. `write` is given the length that the buffer may reach. If `write` returns `None`, nothing is added.
     pub(super) fn try_field(
         &mut self,
         name: &str,

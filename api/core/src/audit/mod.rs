@@ -3,11 +3,11 @@
 //! In: the details of each request and its response, and the stored table of devices. Out: lines in files, syslog or sockets, in the format of Vault's audit log.
 //!
 //! Invariants
-//! - If devices are enabled, nothing is changed and no response is sent before one of them has the record, on the node that responds.
-//! - A device that blocks or fails does not delay the records of the others.
+//! - A record counts as written when one of the devices that it matches has written it, or if it matches none. [The pipeline](crate::dispatch) waits for that before it changes anything or responds, and lists the exceptions.
+//! - Each device has its own queue and thread. One that blocks delays the records of the others only when its queue fills up, and then by a tenth of the write timeout.
 //! - A device that has failed counts as healthy again only when it has written a record.
 //! - Every line of a device on a node holds the hash of the one before it.
-//! - A secret is written as its HMAC under the device's own salt, which is the same on all nodes.
+//! - A secret is written as its HMAC under the device's own salt, which is the same on all nodes. The operator can opt out with `log_raw`, and for single fields with `audit_non_hmac_*_keys`.
 
 mod buffer;
 mod chain;
@@ -238,7 +238,7 @@ impl From<AuditError> for Failure {
 /// Sends audit records to the enabled devices of this node.
 pub struct AuditBroker {
     devices: ArcSwap<ActiveAuditDevices>,
-    /// See [`AuditBroker::inherit_devices`]. Held while the devices are changed.
+    /// See [`AuditBroker::inherit_devices`]. The lock also serializes changes of `devices`.
     previous_devices: Mutex<Vec<Weak<ActiveAuditDevice>>>,
     write_timeout: Duration,
 }
@@ -333,7 +333,7 @@ impl AuditBroker {
         self.devices.load().version
     }
 
-    /// Reuses the unchanged devices of `previous`. After a restore, requests in flight still write through `previous`, and two writers on one file would fork its hash chain.
+    /// Makes the next [`AuditBroker::apply_table`] reuse the unchanged devices of `previous`. After a restore, requests in flight still write through `previous`, and two writers on one file would fork its hash chain.
     pub fn inherit_devices(&self, previous: &Self) {
         let devices = previous
             .devices
@@ -450,7 +450,7 @@ impl AuditBroker {
                 .data
                 .is_some_and(|data| data.len() > LARGE_RESPONSE_BYTES)
                 || record.fields.is_some_and(RequestFields::is_large);
-            // Does not wait for a CPU permit: the request may have committed, and its record must not be lost to the deadline.
+            // Does not wait for a permit of the CPU pool: the request may have committed, and its record must not be lost to the deadline.
             let format = || {
                 formatter.map(|formatter| {
                     formatter.format_record(record, Some(response), request_record)

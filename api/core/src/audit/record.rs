@@ -65,9 +65,9 @@ pub struct AuditRecord<'a> {
     pub auth: Option<AuditAuth<'a>>,
     /// Cache key, set if `auth` describes `client_token`. Equal keys must imply equal `auth`.
     pub auth_key: Option<&'a AuthKey>,
-    /// Whether the policies allow the request; `None` if they were not evaluated.
+    /// Whether the request was allowed; `None` if it was refused without a valid token.
     pub allowed: Option<bool>,
-    /// The policies that allow the request.
+    /// The policies that allow the request. The pipeline leaves this empty.
     pub granted_by: &'a [String],
     /// The mount that the request is routed to, if any.
     pub mount: Option<AuditMount<'a>>,
@@ -103,7 +103,7 @@ pub struct AuditAuth<'a> {
     pub entity_id: &'a str,
     /// Path of the token's namespace, to which its policies and entity belong; empty is the root.
     pub namespace: &'a str,
-    /// Whether this login is the first one of its entity.
+    /// Whether this login is the first one of its entity. The pipeline does not set this.
     pub entity_created: bool,
     /// `service` or `batch`.
     pub token_type: &'a str,
@@ -113,7 +113,7 @@ pub struct AuditAuth<'a> {
     pub issue_time_ms: u64,
     /// The use limit of a new token, or the remaining uses of the caller's; 0 is unlimited.
     pub uses: u64,
-    /// Whether the token was created without the `default` policy.
+    /// Whether the token was created without the `default` policy. The pipeline does not set this.
     pub no_default_policy: bool,
 }
 
@@ -145,7 +145,7 @@ pub struct AuditResponse<'a> {
     pub auth: Option<AuditAuth<'a>>,
     /// The ID of the lease that the response issues.
     pub lease_id: &'a str,
-    /// The wrapping token that is returned in place of the fields above.
+    /// Response wrapping: the wrapping token that is returned in place of the fields above.
     pub wrapped: Option<AuditWrapInfo<'a>>,
     /// Warnings for the client.
     pub warnings: &'a [String],
@@ -206,7 +206,7 @@ impl<'a> AuditRecord<'a> {
         }
     }
 
-    /// Numbers in a response are hashed where a client has stored them. Those that the server adds, such as versions, are no secrets.
+    /// Numbers in a response are hashed where a client may have stored them. Those that the server adds, such as versions, are not secret.
     fn response_number_hashing(&self) -> NumberHashing {
         let mount = self.mount.unwrap_or_default();
         let mount_point = mount.path.strip_prefix(self.namespace).unwrap_or_default();

@@ -3,9 +3,9 @@
 //! Everything here blocks: it runs on the device's own thread.
 //!
 //! Invariants
-//! - A line counts as written when the kernel has all of it.
-//! - A file that holds something other than audit records is never appended to, and its mode is never changed.
-//! - The hash chain continues across errors, a new file, and restarts. After a restart, the last line is read from the file, or from the one that it was rotated to.
+//! - A line counts as written when the kernel has all of it. Files are not synced.
+//! - A regular file that has content but no audit record is never appended to, and its mode is never changed, unless it is the server's own standard output or error.
+//! - The hash chain continues across errors and a new file. Across a restart it continues only for a file: the last line is read from it, or from the one that it was rotated to. Other targets start a new chain.
 
 use std::{
     fmt::Write as _,
@@ -246,7 +246,7 @@ impl SinkOutput {
     }
 }
 
-/// Advises the kernel to start writing back the last `new_bytes` of a file, and to drop the earlier pages, which are on disk by now. A log would otherwise evict the node's data from the page cache, and pages that were just freed cost half as much to fill.
+/// Advises the kernel to start writing back the last `new_bytes` of a file, and to drop the earlier pages, which are on disk by now. A log would otherwise evict the node's data from the page cache. Writing into pages that were just freed is also about twice as fast.
 fn release_page_cache(mut file: &File, new_bytes: u64) {
     // Pipes and devices have no pages, and ignored advice does no harm.
     let Ok(end) = file.stream_position() else {

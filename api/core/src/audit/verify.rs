@@ -2,7 +2,7 @@
 //!
 //! In: the files of one device of one node, the oldest first. Out: what is missing or changed, and where.
 //!
-//! It cannot detect records that are missing after the last line. For that, compare the last hash with the one that a later run starts from, or with a copy stored elsewhere.
+//! It cannot detect records that are missing after the last line, or a file whose later hashes were all recomputed, because the chain has no key. For that, compare the last hash with the one that a later run starts from, or with a copy stored elsewhere.
 
 use std::{
     fmt,

@@ -4,7 +4,7 @@
 //!
 //! Invariants
 //! - The queue is bounded in bytes.
-//! - A device that is stuck delays no request for longer than one write timeout.
+//! - A request waits for a blocked device no longer than the write timeout for each record, plus a tenth of it if the queue is full.
 
 use std::{
     collections::VecDeque,
@@ -276,6 +276,7 @@ struct AuditWriterThread {
     destination: String,
     sink: AuditSink,
     shared: Arc<AuditWriterShared>,
+    /// Whether a failure was logged, and no recovery since.
     is_failing: bool,
 }
 

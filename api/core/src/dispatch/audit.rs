@@ -1,4 +1,4 @@
-//! Stage 4, audit: the request record before anything is done, and the response record before anything is returned.
+//! Stage 4, audit: the request record before the handler runs, and the response record before the response is returned. [The pipeline](super) lists the exceptions.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ fn audit_subject<'a>(
     }
 }
 
-/// Writes the request record.
+/// Writes the request record, or only queues it if [`is_plain_lookup`].
 pub(super) async fn log_request<'a>(
     authorized: &'a AuthorizedRequest<'a>,
 ) -> Result<AuditedRequest<'a>, ApiError> {
@@ -81,7 +81,7 @@ pub(super) async fn log_request<'a>(
     })
 }
 
-/// Whether the handler has no side effect. Seal wrap uses the HSM; a use of the token is written to storage, and so is a wrapped response.
+/// Whether executing the request has no side effect, so that it may run while its record is being written. Seal wrap would call the HSM; a use of the token is written to storage, and so is a wrapped response.
 fn is_plain_lookup(authorized: &AuthorizedRequest<'_>) -> bool {
     let ResponseSource::Handler(target) = authorized.source else {
         return false;
@@ -92,7 +92,7 @@ fn is_plain_lookup(authorized: &AuthorizedRequest<'_>) -> bool {
         && authorized.routed.api.wrap_ttl.is_none()
 }
 
-/// Waits for a record. Metrics do not depend on it: they are how operators learn that no audit device works.
+/// Waits for a record. `sys/metrics` is served even if that fails: it is how operators learn that no audit device works.
 async fn wait_for_record(
     routed: &RoutedRequest<'_>,
     record: impl Future<Output = Result<(), ApiError>>,
@@ -106,7 +106,7 @@ async fn wait_for_record(
         .map_err(|error| secondary::explain_audit_failure(routed, error))
 }
 
-/// Audits a refused request, and consumes a use of its token.
+/// Audits a refused request, and consumes a use of its token if that has `num_uses`.
 pub(super) async fn log_refusal(refused: RefusedRequest<'_>) -> Result<FinalResponse, ApiError> {
     let RefusedRequest {
         routed,
@@ -161,7 +161,7 @@ async fn log_response(
             }
             let final_response =
                 final_response.map_or_else(|| response.take_final(&routed.api.request_id), Ok);
-            // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
+            // Emptied so that the drop wipes it faster: `zeroize` wipes a vector's elements byte by byte, and its spare capacity as a block.
             if let Some(data) = &mut response.handler_response.data {
                 data.clear();
             }
@@ -177,7 +177,7 @@ async fn log_response(
             }
             Ok(final_response)
         }
-        // The request is executed again, here or on the leader, and gets its response record then.
+        // The request is executed again, here or on the leader, and gets its response record then. `Overtaken` is a write conflict.
         Err(error @ (ApiError::NotLeader | ApiError::NoLeader | ApiError::Overtaken)) => Err(error),
         Err(error) => {
             if let Some(trail) = trail

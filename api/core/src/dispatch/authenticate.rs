@@ -74,7 +74,7 @@ async fn authenticate_token(
     };
 
     if cached_token.entry.allows_address(api.client.ip()) {
-        // The request that took the last use may still finish, also under another leader.
+        // An earlier attempt of this request may have taken the token's last use, even under another leader. The request may then still finish.
         if cached_token.entry.is_used_up() && Box::pin(token_use::is_use_committed(routed)).await? {
             cached_token = cached_token.before_use();
         }
@@ -98,6 +98,7 @@ async fn unusable_token_error(
     routed: &RoutedRequest<'_>,
     entry: &TokenEntry,
 ) -> Result<ApiError, ApiError> {
+    // `import` is a pair of log index and import state.
     let is_valid = routed.mounts.is_alive(&entry.namespace)
         && !entry.is_invalidated_by(&routed.mounts.import.1)
         && token::is_live(routed.core.storage(), entry, routed.now_ms).await?;

@@ -32,7 +32,7 @@ pub(super) struct AuthorizedRequest<'a> {
 }
 
 impl AuthorizedRequest<'_> {
-    /// The caller's capabilities on the path; `None` without a token.
+    /// The caller's capabilities on the path; `None` without an authenticated caller.
     pub(super) fn capabilities(&self) -> Option<Capabilities> {
         self.capabilities
     }
@@ -99,7 +99,7 @@ pub(super) async fn authorize<'a>(
         }
     };
 
-    // A follower cannot distinguish its own command from an earlier one with the same ID, after which a use-limited token may be gone.
+    // A follower leaves refusals to the leader. It also cannot distinguish its own command from an earlier one with the same client-chosen ID, after which a use-limited token may be gone.
     let needs_leader = || {
         source.is_err() || (api.has_client_request_id && token_use::consumes_use(routed, caller))
     };
@@ -125,7 +125,7 @@ pub(super) async fn authorize<'a>(
     })
 }
 
-/// The caller's capabilities on the path, if its policies allow the operation with these parameters.
+/// The caller's capabilities on the path, if its policies allow the operation with these parameters. Under [strict policies](has_strict_policies), an endpoint that Vault lacks is also checked against the rules for its equivalents in Vault.
 fn granted_capabilities(
     routed: &RoutedRequest<'_>,
     caller: &AuthenticatedCaller,
@@ -191,7 +191,7 @@ fn is_permitted(
         AuthRequirement::AnyToken if replay::is_unwrap(routed) && has_token_field(routed) => {
             Capabilities::default()
         }
-        // These handlers check capabilities themselves.
+        // These endpoints need no capability, or their handlers check capabilities themselves.
         AuthRequirement::None
         | AuthRequirement::ValidIfPresent
         | AuthRequirement::Optional
@@ -203,7 +203,7 @@ fn is_permitted(
     let row = routed.target.and_then(|target| target.row);
     let required = match exists {
         Some(false) => Capabilities::CREATE,
-        // A replay, or a check that failed and that the table repeats: either capability will do here.
+        // Existence is unknown: this is a replay, or the check was skipped or has failed, and the endpoint table repeats it where it matters. Either `create` or `update` will do here.
         None if row.is_none_or(|row| row.checks_existence) => Capabilities::default(),
         Some(true) | None => Capabilities::for_operation(routed.api.operation),
     };
@@ -229,7 +229,7 @@ fn needs_existence_check(
             || routed.core.audit().is_enabled())
 }
 
-/// Runs the endpoint's existence check; `None` if that fails. Where capabilities depend on it, the table repeats it in the request's transaction, which makes it a condition of the command.
+/// Runs the endpoint's existence check; `None` if that fails. Where capabilities depend on it, the endpoint table repeats it in the request's transaction, which makes it a precondition of the command.
 async fn run_existence_check(
     routed: &RoutedRequest<'_>,
     target: RouteTarget<'_>,

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A request about a token or a lease is moved to the namespace of that token or lease before anything is decided. It is authorized and audited there, as if it had been sent there: moving grants the caller nothing.
-//! - Outside of its own namespace and those below it a token is refused, also where any valid token would do.
+//! - Outside of its own namespace and those below it a token is refused, even by endpoints that accept any valid token. The one exception is `sys/internal/ui/mounts/` in an ancestor namespace.
 
 use serde_json::Value;
 use strongroom_kit::{Operation, encoding};
@@ -152,6 +152,7 @@ pub(super) fn refusal(
     {
         return Some(ApiError::permission_denied());
     }
+    // The header names a namespace that does not exist, so the path was routed to an ancestor.
     if api.namespace_header_len > namespace.path().len() {
         return Some(namespaces::not_found());
     }
@@ -160,7 +161,7 @@ pub(super) fn refusal(
     }
 
     if !mounts.is_alive(namespace) {
-        // Operators of an ancestor must be able to see the leases that block the deletion, and to force their removal.
+        // The namespace is being deleted, or is gone. Operators of an ancestor must be able to see the leases that block the deletion, and to force their removal.
         return (!local_path.starts_with("sys/leases")).then(namespaces::not_found);
     }
 

@@ -1,4 +1,4 @@
-//! Commits a request's command with its response, and detects whether another copy of the request was applied first.
+//! Commits a request's command with its response, and detects whether another request with the same ID was applied first.
 
 use super::{
     DispatchMode,
@@ -17,7 +17,7 @@ pub(super) enum RequestCommitOutcome {
     Applied(u64),
     /// An earlier request with the same ID was applied at this log index, and had the same, empty response.
     DuplicateEmpty(u64),
-    /// Another copy of the request was applied first, so its response is the one to return.
+    /// An earlier attempt, or another request with the same ID, was applied first, so its response is the one to return.
     Duplicate(Replay),
 }
 
@@ -33,7 +33,7 @@ pub(super) async fn commit_command(
         storage.commit_response(batch, &api.request_id, replay_record, layer, api.deadline);
     let committed = commit.await?;
 
-    // The conditions of a repeated command are not checked, so this follower's token may be long revoked.
+    // `first` is the original response, set if this ID was applied before. The preconditions of such a duplicate are not checked, so the token that this follower has accepted may be long revoked. The leader decides.
     if committed.first.is_some()
         && api.has_client_request_id
         && matches!(routed.mode, DispatchMode::Prepare)
@@ -62,7 +62,7 @@ pub(super) async fn commit_command(
     }
 }
 
-/// Refuses a request. A client error consumes a use of the token, and is stored so that a retry is refused in the same way.
+/// Refuses a request. If the request has yet to consume a use of its token, a client error consumes it, and is stored with it so that a retry is refused in the same way.
 pub(super) async fn refuse(
     routed: &RoutedRequest<'_>,
     token_use: &TokenUse<'_>,
@@ -76,7 +76,7 @@ pub(super) async fn refuse(
         return Err(error);
     }
 
-    // Snapshots, metrics and the like are never forwarded to the leader.
+    // Snapshots, metrics and the like are never forwarded to the leader, so this node must be able to commit the use as a follower.
     let row = routed.target.and_then(|target| target.row);
     let is_local = row.is_some_and(|row| row.has_effects && row.only_reads);
     let forwarding_storage = is_local.then(|| token_use::storage_from_any_node(routed));

@@ -64,7 +64,7 @@ impl Execution<'_> {
         }
 
         let mut rendered = response.render(&self.routed.api.request_id.to_string())?;
-        // The most frequent writes store no response at all.
+        // The most frequent writes store no response at all: see `HandlerOutput::is_blind_write`.
         let replay_record =
             if rendered.body.is_empty() && is_blind_write && !self.token_use.is_pending() {
                 Zeroizing::default()
@@ -106,7 +106,7 @@ impl Execution<'_> {
         refuse(self.routed, self.token_use, error).await
     }
 
-    /// Issues the lease or token of a response, and checks the lease count quotas. An error refuses the request; nothing has happened.
+    /// Issues the lease or token of a response, and checks the lease count quotas. An error refuses the request, and `batch` is not committed.
     async fn issue_lease_or_token(
         &self,
         batch: &mut Batch,
@@ -139,13 +139,14 @@ impl Execution<'_> {
             }
         }
 
+        // A pair of log index and quotas.
         let quotas = &mounts.quotas.1;
         let path = &api.path;
         let issues_service_token = effects
             .issued
             .as_ref()
             .is_some_and(|issued| !issued.entry.is_batch);
-        // The root namespace's `sys` may have committed something by itself, such as new keys, and that response must not be lost.
+        // A wrapping token counts as a lease, except in the root namespace's `sys/`: its handlers may have committed something themselves, such as new keys, and that response must not be lost.
         let wraps_response = api.wrap_ttl.is_some()
             && (response.data.is_some() || response.auth.is_some())
             && (!path.starts_with("sys/") || path == "sys/wrapping/wrap");
@@ -156,7 +157,7 @@ impl Execution<'_> {
     }
 }
 
-/// The replay record to store when a token is removed after its last use; `None` if the request may be retried, and so still needs the token.
+/// The response to store when a token is removed after its last use, or an empty record if the request's command has stored it. `None` if the request may be retried, and so still needs the token.
 pub(super) fn last_use_replay_record(
     routed: &RoutedRequest<'_>,
     outcome: &Result<RequestOutcome, ApiError>,

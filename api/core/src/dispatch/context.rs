@@ -23,8 +23,7 @@ use crate::{
     sys::{self, LocalNode, Sys},
 };
 
-/// Serves an endpoint that is about this node and works while it is sealed, such as `sys/health`. There is no token to check, no audit
-/// device and no stored data.
+/// Serves an endpoint that is about this node and works while it is sealed, such as `sys/health`. It bypasses the pipeline: no token is checked, nothing is audited, and the handler's transaction cannot read storage.
 pub(crate) async fn serve_node_local(
     node: &Arc<dyn LocalNode>,
     api: &ApiRequest,
@@ -34,7 +33,7 @@ pub(crate) async fn serve_node_local(
     let transaction = Transaction::new(&SealedRows);
     let request = Request {
         path: relative_path,
-        // These endpoints are open to every client.
+        // All capabilities: these endpoints are open to every client.
         rights: Some(Capabilities::ROOT),
         ..base_request(node, api, &NoMounts)
     };
@@ -66,6 +65,7 @@ pub(super) fn cubbyhole_owner(
     }
 }
 
+/// The caller as an engine sees it. `cubbyhole_owner` is the result of [`cubbyhole_owner`].
 pub(super) fn caller_facts<'a>(
     caller: &'a AuthenticatedCaller,
     owner: &'a str,
@@ -86,6 +86,7 @@ pub(super) fn caller_facts<'a>(
     }
 }
 
+/// The context of a handler of `sys/` or `auth/token/`. `core` is `None` while the node is sealed.
 pub(super) fn new_sys(
     node: &Arc<dyn LocalNode>,
     core: Option<Arc<Core>>,
@@ -110,6 +111,7 @@ pub(super) fn new_sys(
     }
 }
 
+/// The request as an engine sees it, without a path, a caller or a mount.
 pub(super) fn base_request<'a>(
     node: &Arc<dyn LocalNode>,
     api: &'a ApiRequest,

@@ -1,9 +1,9 @@
-//! Gives up a request that needs this node's unavailable HSM, so that a node with an HSM executes it.
+//! Reroutes a request that needs this node's unavailable HSM, so that a node with a working HSM executes it.
 //!
 //! The request ends here with `NotLeader`, and takes the path of any write: a follower forwards it, and a leader transfers leadership first. Its ID, its token use and its audit records are therefore treated as in any other change of leader.
 //!
 //! Invariants
-//! - A request that may have changed another system is not given up, and neither is one about this node.
+//! - A request that may have changed an external system is not rerouted, and neither is one about this node.
 //! - A leader that no node can replace returns the HSM's error, so no request is rerouted in a loop.
 
 use http::HeaderMap;
@@ -36,7 +36,7 @@ pub(crate) fn is_node_local(operation: Operation, path: &str, headers: &HeaderMa
         || (path.starts_with("nodes/") && headers.contains_key(&CONSISTENCY))
 }
 
-/// Gives the request up before its audit record is written, if it is likely to fail.
+/// Reroutes the request before its audit record is written, if it is likely to fail for lack of the HSM.
 pub(super) async fn reroute_if_at_risk(authorized: &AuthorizedRequest<'_>) -> Result<(), ApiError> {
     let ResponseSource::Handler(target) = authorized.source else {
         return Ok(());
@@ -49,7 +49,7 @@ pub(super) async fn reroute_if_at_risk(authorized: &AuthorizedRequest<'_>) -> Re
     let api = authorized.routed.api;
     let is_seal_wrapped = !target.mount.was_never_wrapped();
     let needs_hsm = is_seal_wrapped && !(row.only_reads && target.mount.data_layer().is_cached());
-    // A failure after the other system was changed is final, so such a request probes for an outage that has not been detected yet.
+    // A failure after an external system was changed cannot be retried, so such a request first probes for an outage that has not been detected yet.
     let is_at_risk = (needs_hsm && changes_other_system(row))
         || ((needs_hsm || !row.may_be_repeated) && node.has_lost_seal());
     if !is_at_risk || is_node_local(api.operation, &api.path, &api.headers) {
@@ -63,7 +63,7 @@ pub(super) async fn reroute_if_at_risk(authorized: &AuthorizedRequest<'_>) -> Re
     Ok(())
 }
 
-/// Forbids a retry if the handler may have had side effects. `has_progressed` means that it has succeeded, or has committed its intent.
+/// Forbids a retry if the handler may have had side effects. `has_progressed` means that it has succeeded, or has committed early, as it does before it changes an external system.
 pub(super) fn record_side_effects(row: &Row, has_progressed: bool) {
     if !row.may_be_repeated || (changes_other_system(row) && has_progressed) {
         hsm_outage::forbid_retry();
@@ -91,7 +91,7 @@ pub(crate) async fn reroute_on_hsm_error(
     }
 }
 
-/// Excludes key rotation, whose row has the same flag but no effect outside its transaction.
+/// Whether the endpoint changes an external system. Excludes key rotation, whose row has the same flag but no effect outside its transaction.
 fn changes_other_system(row: &Row) -> bool {
     row.changes_other_system && row.has_effects
 }

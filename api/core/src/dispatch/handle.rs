@@ -41,11 +41,11 @@ pub(super) struct HandlerOutput {
     pub(super) response: Response,
     pub(super) batch: Batch,
     pub(super) effects: HandlerEffects,
-    /// An engine has read nothing, so an empty response need not be stored: a retry gets the same one.
+    /// The handler is an engine's and has read nothing, so an empty response need not be stored: a retry gets the same one.
     pub(super) is_blind_write: bool,
 }
 
-/// On a follower, returns storage whose command is conditional on the state that authorized the caller, and on everything read through it.
+/// On a follower, returns storage that tracks a read set: its command is conditional on the mount table, the caller's token and policies, and everything read through it.
 pub(super) fn guarded_storage(audited: &AuditedRequest<'_>) -> Result<Option<Storage>, ApiError> {
     let RoutedRequest {
         core, mounts, mode, ..
@@ -115,6 +115,7 @@ impl<'a> Execution<'a> {
         let caller = self.caller;
 
         let is_follower = matches!(self.routed.mode, DispatchMode::Prepare);
+        // `import` is a pair of log index and import state. Until an import is activated, engines must not change external systems.
         let mut rows = MountRows::new(storage, mount).with_rehearsal(mounts.import.1.is_paused());
         if !is_follower {
             rows = rows.with_early_commit(&self.early_commit);

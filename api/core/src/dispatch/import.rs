@@ -1,4 +1,6 @@
-//! Restricts requests while an import has not been activated.
+//! Restricts requests while an import from Vault or OpenBao has not been activated.
+//!
+//! The state of the import is `mounts.import.1`; the first part of that pair is its log index.
 
 use super::{authenticate::AuthenticatedRequest, route::RoutedRequest};
 use crate::message::error::ApiError;
@@ -22,7 +24,7 @@ const OPERATOR_ENDPOINTS: [&str; 15] = [
     "storage",
 ];
 
-/// Refuses a request while the data is incomplete. This takes precedence over all other refusals: a client whose token is not loaded yet must not be told that it is invalid.
+/// Refuses a request while the data is incomplete, because the import is being loaded or discarded. This takes precedence over all other refusals: a client whose token is not loaded yet must not be told that it is invalid.
 pub(super) fn refusal_while_loading(authenticated: &AuthenticatedRequest<'_>) -> Option<ApiError> {
     let RoutedRequest { mounts, api, .. } = authenticated.routed;
     if authenticated.routed.on_secondary {
@@ -45,7 +47,7 @@ pub(super) fn refusal_while_loading(authenticated: &AuthenticatedRequest<'_>) ->
     Some(refusal)
 }
 
-/// Refuses a request that would change another system or rotate a key during a rehearsal.
+/// Refuses a request that would change an external system or rotate a key before the import is activated: the source cluster may still manage them.
 pub(super) fn refusal_while_paused(routed: &RoutedRequest<'_>) -> Option<ApiError> {
     let row = routed.target?.row?;
     if !row.changes_other_system || routed.api.wants_help {

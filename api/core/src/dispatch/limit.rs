@@ -19,7 +19,7 @@ use crate::{
     sys::LocalNode,
 };
 
-/// Refuses the request if it exceeds a rate-limit quota. The quota's decision is stored in the request's label.
+/// Refuses the request if it exceeds a rate-limit quota. The quota's decision is kept in the request's shared state, for the response headers.
 pub(crate) async fn enforce_rate_limit(
     node: &Arc<dyn LocalNode>,
     core: &Core,
@@ -27,7 +27,7 @@ pub(crate) async fn enforce_rate_limit(
     facts: EndpointFacts,
 ) -> Result<(), ApiError> {
     let mounts = match facts.placement {
-        // It may be refused before anything else reads the table.
+        // Without a valid token, the request may be refused before anything else refreshes the mount table.
         _ if api.cached_token.is_none() => current_mounts(core).await?,
         // The request is about to be forwarded, so nothing else on this node refreshes the table.
         Placement::Leader => current_mounts(core).await?,
@@ -35,7 +35,7 @@ pub(crate) async fn enforce_rate_limit(
         Placement::ThisNode | Placement::AnyNode => core.mounts().cached(),
     };
     let quotas = &mounts.quotas.1;
-    // An imported quota must not throttle its own import.
+    // An imported quota must not throttle its own import. `quotas` and `import` are pairs of log index and value.
     if quotas.rates.is_empty() || mounts.import.1.is_incomplete() {
         return Ok(());
     }
@@ -102,7 +102,7 @@ pub(crate) async fn enforce_rate_limit(
     Err(refusal)
 }
 
-/// The current mount table, or the cached one if this node's HSM cannot decrypt the current one's key: another node will then execute the request.
+/// The current mount table, or the cached one if reading it needs a key that this node's HSM cannot decrypt: another node will then execute the request.
 async fn current_mounts(core: &Core) -> Result<Arc<MountTable>, ApiError> {
     let current = core.mounts().current(core.storage()).await;
     match current.map_err(ApiError::from) {

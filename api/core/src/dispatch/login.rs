@@ -1,4 +1,4 @@
-//! Turns the grant of an auth method into a token.
+//! Turns a grant, an auth method's decision to accept a login, into a token.
 
 use strongroom_identity::{self as identity, MfaOutcome, PendingMfaLogin};
 use strongroom_kit::{LoginGrant, Transaction, ZeroizingVec};

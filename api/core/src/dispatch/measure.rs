@@ -54,7 +54,7 @@ const TOKEN_CREATION_METRIC: &str = "vault.token.creation";
 const ROOT_TOKEN_CREATION_METRIC: &str = "vault.token.create_root";
 const LEASE_CREATION_METRIC: &str = "vault.secret.lease.creation";
 
-/// Records that the request has reached the pipeline on this node.
+/// Marks the request as executed on this node, unless it is a follower's write, which may still be left to the leader.
 pub(super) fn record_routed(routed: &RoutedRequest<'_>) {
     if !matches!(routed.mode, DispatchMode::Prepare) {
         mark_handled(routed);

@@ -47,8 +47,7 @@ impl Execution<'_> {
         })
     }
 
-    /// The layer of the response that is stored for a retry. The frequent writes that return only metadata, which is itself stored
-    /// under the barrier alone, need no HSM call for it.
+    /// The layer of the response that is stored for a retry. The frequent writes that return only metadata need no HSM call for it, because that metadata is itself stored without seal wrap. `is_response_wrapped` means that the response holds a wrapping token.
     pub(super) fn replay_layer(&self, origin: &ResponseOrigin, is_wrapped: bool) -> Layer {
         let is_metadata = match self.target.mount.kind.as_str() {
             "kv" | "generic" => self.routed.api.operation.is_write(),

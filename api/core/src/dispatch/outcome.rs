@@ -16,7 +16,7 @@ use crate::{
 pub(super) enum RequestOutcome {
     /// A handler's response, with its HTTP form if that is already fixed because it was committed or is streamed.
     Handled(PipelineResponse, Option<FinalResponse>),
-    /// The response that an earlier copy of the request committed.
+    /// The response that an earlier request with the same ID has committed.
     Replayed(FinalResponse),
 }
 
@@ -74,6 +74,7 @@ impl PipelineResponse {
 pub(crate) struct Replay {
     /// Log index of its command.
     pub(super) index: u64,
+    /// The response, encoded by `HttpResponse::to_idempotency_record`.
     pub(super) record: Zeroizing<Vec<u8>>,
 }
 

@@ -1,7 +1,6 @@
 //! Responses that are returned again to a request with the same ID.
 //!
-//! A node that retries a request after a failover always gets the response. A client that repeats its own ID gets it only with the same
-//! credentials, which are part of the ID, while they are valid, and for [`MAX_REPLAY_AGE`].
+//! A node that retries a request after a failover gets the stored response without further checks. A client that repeats its own ID gets it only with the same credentials, which are part of the ID, while they are valid, and for [`MAX_REPLAY_AGE`]. A response that was too long to store is reported as an unknown outcome.
 
 use std::time::Duration;
 
@@ -84,7 +83,7 @@ impl Replay {
     }
 }
 
-/// Whether the request is to `sys/wrapping/unwrap`, which returns a response once.
+/// Whether the request is to `sys/wrapping/unwrap`, which must return a response only once.
 pub(super) fn is_unwrap(routed: &RoutedRequest<'_>) -> bool {
     routed.namespace.local_path(&routed.api.path) == "sys/wrapping/unwrap"
 }

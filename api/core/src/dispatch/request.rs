@@ -54,11 +54,11 @@ pub(crate) struct ApiRequest {
     pub(crate) certificates: Certificates,
     /// `X-Vault-No-Request-Forwarding: true`.
     pub(crate) no_forwarding: bool,
-    /// The client's listener accepts recovery shares in place of a token.
+    /// The client's listener accepts recovery shares in place of a token, for the operation at this path.
     pub(crate) shares_suffice: bool,
     /// The client has set `X-Strongroom-Request-Id`, so that it can retry safely.
     pub(crate) has_client_request_id: bool,
-    /// The node that received it from the client has sent it before, and does not know the outcome.
+    /// The node that received the request from the client has sent it to a leader before, and does not know the outcome.
     pub(crate) is_retry: bool,
     /// Identifies the request in the Raft log and in the response.
     pub(crate) request_id: RequestId,
@@ -67,8 +67,7 @@ pub(crate) struct ApiRequest {
 }
 
 impl ApiRequest {
-    /// Whether the command at this log index, which has this request's ID, was sent for this very HTTP request. Otherwise the client has
-    /// used the ID before.
+    /// Whether the command at this log index, which has this request's ID, was sent by an attempt of this very HTTP request. Otherwise the client has used the ID before.
     pub(super) fn is_own_command(&self, index: u64) -> bool {
         index > self.request_id.first_seen_index() && (self.is_retry || !self.has_client_request_id)
     }
@@ -79,10 +78,10 @@ impl ApiRequest {
 pub(crate) enum DispatchMode<'a> {
     /// Execute it. Only the leader can commit what it changes.
     Execute,
-    /// Execute it on a follower and send the command to the leader. Every error is left to the leader to decide again.
+    /// Execute it on a follower and send only the command to the leader. After any error, the leader decides again.
     Prepare,
     /// Return the response that was committed under its ID.
     Replay(&'a Replay),
-    /// Audit it as refused with this error: it has no valid token, so its body was not read.
+    /// Audit it as refused with this error. Admission has rejected it, so its body was not read.
     Reject(&'a ApiError),
 }

@@ -34,7 +34,7 @@ pub(crate) struct EndpointFacts {
     pub(crate) changes_mounts: bool,
     /// It belongs to a secrets engine or an auth method in this node's mount table.
     pub(crate) is_engine: bool,
-    /// It needs no token, so its handler may read other credentials: the client's certificate, address or MFA codes.
+    /// It may be called without a token, so its handler may read other credentials: the client's certificate, address or MFA codes.
     pub(crate) reads_credentials: bool,
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn endpoint_facts(
 ) -> EndpointFacts {
     if let Some(relative_path) = path.strip_prefix("sys/") {
         let row = sys::TABLE.row(operation, relative_path).ok();
-        // On a node-local path, the node also rejects unsupported operations itself.
+        // On a node-local path, this node also rejects unsupported operations itself, instead of forwarding them.
         let other_operations = || {
             Operation::ALL
                 .into_iter()
@@ -158,7 +158,7 @@ fn with_token_from_field(api: &ApiRequest) -> Option<Box<ApiRequest>> {
     }))
 }
 
-/// The mount table that a request is decided on.
+/// The mount table that a request is decided on, and the request as it is rewritten before routing.
 pub(super) struct ResolvedRequest {
     mounts: Arc<MountTable>,
     /// The request, if its path was trimmed, its token is in a field, or it belongs to the namespace of a token or lease.
@@ -193,13 +193,14 @@ pub(super) struct RoutedRequest<'a> {
     mount: Option<&'a Mount>,
 }
 
-/// Reads the mount table, and finds the namespace that the request belongs to.
+/// Reads the mount table, brings the audit devices up to date, and rewrites the request if necessary.
 pub(super) async fn resolve(
     core: &Core,
     api: &ApiRequest,
     on_secondary: bool,
 ) -> Result<ResolvedRequest, ApiError> {
     let mounts = core.mounts().current(core.storage()).await?;
+    // `audit` is a pair of log index and audit table.
     core.audit().apply_table(mounts.audit.0, &mounts.audit.1);
     if on_secondary {
         let rewritten = with_token_from_field(api);
@@ -252,6 +253,7 @@ impl ResolvedRequest {
             || mounts.namespace_of(&api.path),
             |(mount, _)| &mount.namespace,
         );
+        // As in Vault, a mount is tainted while it is being disabled.
         let route = route.filter(|(mount, _)| !mount.tainted);
         let target = route.and_then(|(mount, relative_path)| {
             let table = MountEndpoints::for_mount(mount)?;
@@ -286,15 +288,15 @@ impl ResolvedRequest {
 }
 
 impl RouteTarget<'_> {
-    /// Whether everything that its handler reads can be made a condition of the command.
+    /// Whether a follower can prepare the command: everything that the handler reads can be made a precondition of it.
     fn runs_on_follower(self, feature_level: u32) -> bool {
         let Some(row) = self.row.filter(|row| row.placement == Placement::AnyNode) else {
             return false;
         };
         match self.table {
-            // These handlers read storage outside their transaction. A read has waited for the leader's index before it comes here.
+            // These handlers read storage outside their transaction. A read is safe, because it has waited for the read index before it comes here.
             MountEndpoints::System(_) => row.only_reads,
-            // Every login lists the MFA enforcements.
+            // Every login lists the MFA enforcements, and a listing can be a precondition only with folder versions.
             MountEndpoints::Engine(_)
                 if self.mount.is_auth() && row.auth == AuthRequirement::None =>
             {

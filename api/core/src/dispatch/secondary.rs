@@ -1,9 +1,8 @@
 //! The gate of a DR secondary: which endpoints it serves, and to which callers.
 //!
 //! Invariants
-//! - An endpoint that is not listed here is refused, whatever the token.
-//! - Only a DR operation token or a batch token authenticates. An operation token's caller exists only inside the pipeline, which checks
-//!   the token against the current keyring for every request.
+//! - An endpoint is refused, whatever the token, unless it is listed here, works on a sealed node, or saves a snapshot.
+//! - Only a DR operation token or a batch token authenticates. An operation token has no stored entry: every request checks it against the current keyring.
 
 use std::net::IpAddr;
 

@@ -1,7 +1,6 @@
 //! Counts the uses of a token with `num_uses`.
 //!
-//! Invariant: no effect without a use. Where a handler's only effect is its transaction, the use is in the same command. Otherwise the use is
-//! committed first, under an ID derived from the request's, so that a retry does not take a second one.
+//! Invariant: a request that [consumes a use](consumes_use) has no effect without it. Where a handler's only effect is its transaction, the use is in the same command. Otherwise the use is committed first, under an ID derived from the request's, so that a retry does not take a second one.
 
 use std::{
     iter,
@@ -29,7 +28,7 @@ const USE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for removing a token that is used up. If that fails, the expiry sweep removes it.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a request costs its token.
+/// Whether a request consumes a use of its token, and in which command.
 pub(super) enum TokenUse<'a> {
     Free,
     /// One use, in the request's command.
@@ -38,7 +37,7 @@ pub(super) enum TokenUse<'a> {
     Committed(Box<AuthenticatedCaller>),
 }
 
-/// Whether the request consumes a use. The discovery requests that clients send automatically are free, and so is a replay.
+/// Whether the request consumes a use. Reads that need no capability, such as the mount lookups that clients send automatically, consume none, and neither does a replay.
 pub(super) fn consumes_use(
     routed: &RoutedRequest<'_>,
     caller: Option<&AuthenticatedCaller>,
@@ -148,7 +147,7 @@ impl<'a> TokenUse<'a> {
     }
 }
 
-/// Storage that commits from any node: a snapshot or `sys/seal` is executed where it arrives.
+/// Storage that can commit from a follower too: a snapshot or `sys/seal` is executed where it arrives.
 pub(super) fn storage_from_any_node(routed: &RoutedRequest<'_>) -> Storage {
     routed.core.storage().guarded(Arc::default())
 }

@@ -48,7 +48,7 @@ pub(super) struct AuditTrail<'a> {
     policies: Cow<'a, [String]>,
     auth_key: Option<AuthKey>,
     request_record: OnceLock<LoggedRequest>,
-    /// Set for a request without a valid token: how many such requests before it were not recorded.
+    /// Set by [`AuditTrail::unauthenticated`]: how many such requests before this one were not recorded.
     suppressed: Option<u64>,
     /// See [`AuditTrail::abbreviated`].
     is_abbreviated: bool,
@@ -57,7 +57,7 @@ pub(super) struct AuditTrail<'a> {
 /// The parts of the request record that the response record reuses.
 struct LoggedRequest {
     formatted: CachedRequestRecords,
-    /// Whether the policies allowed the request; `None` if they were not evaluated.
+    /// Whether the request was allowed; `None` if it was refused without a valid token.
     allowed: Option<bool>,
 }
 
@@ -97,7 +97,7 @@ impl<'a> AuditTrail<'a> {
         })
     }
 
-    /// The trail of a request that has no valid token and changes nothing. Any client can send those, so their records are abbreviated, and this returns `None` once there are too many.
+    /// The trail of a request that has no valid token and changes nothing. Any client can send those, so their records are abbreviated and have no request data, and this returns `None` once the budget of the address or the node is used up.
     pub(super) fn unauthenticated(core: &'a Core, subject: AuditSubject<'a>) -> Option<Self> {
         let trail = Self::new(core.audit(), subject)?;
         let budget = core.audit_budget();

@@ -104,7 +104,7 @@ impl Execution<'_> {
         let layer = wrapped::response_layer(self.storage, origin.layer);
         batch.put(storage_path, std::mem::take(&mut *value), layer);
 
-        // The conversion that follows a change of the mount's layer would miss this value. A follower's guard already has this condition.
+        // The conversion that follows a change of the mount's layer would miss this value. A follower's command is already conditional on the whole mount table.
         if let Some(mount) = self.routed.mounts.find_by_uuid(&origin.mount_uuid)
             && mount.may_change_seal_wrap()
             && !self.storage.is_guarded()

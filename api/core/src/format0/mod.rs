@@ -1,16 +1,16 @@
-//! Converts the encrypted records of format 0 to feature level 1. No request runs this code.
+//! Converts the encrypted records of format 0, the stored format before version 0.1.0, to feature level 1. No request runs this code.
 //!
-//! In: every encrypted row of a state of format 0. Out: the few rows to write and to delete; all others are valid as they are.
+//! In: every encrypted record of a state of format 0. Out: the few records to write and to delete; all others are valid as they are.
 //!
 //! | Format 0 | Level 1 |
 //! |---|---|
-//! | the root token is in `sys/token/id`, seal-wrapped | it is in `sys/token/root`, sealed by the HSM itself |
+//! | the root token is in `sys/token/id`, seal-wrapped | it is in `sys/token/root`, encrypted directly by the HSM |
 //! | `auth/token/` is not stored, its identifiers are derived | it is a mount, with the same identifiers |
 //! | a `generic` mount is KV version 1 whatever its options say | its option `version` selects the engine |
-//! | no `sys/rights-version` | every cluster has one |
+//! | no `sys/rights-version`, the version that invalidates cached ACLs | every cluster has one |
 //!
 //! Invariants
-//! - Every row is decrypted once. One that is damaged or unknown is an error.
+//! - Every record is decrypted once. One that is damaged or unknown is an error.
 //! - No error holds a secret's name or value.
 
 use std::collections::BTreeMap;
@@ -52,7 +52,7 @@ pub enum Format0RecordError {
     /// Format 0 always has exactly one token.
     #[error("the data holds {0} root tokens instead of one")]
     RootTokens(usize),
-    /// A value lacks the layer that its mount promises.
+    /// A mount with seal wrap holds a value without it.
     #[error("the seal-wrapped mount `{0}` holds a secret that is not seal-wrapped")]
     NotWrapped(String),
     /// The new records could not be encrypted.
@@ -65,7 +65,7 @@ pub enum Format0RecordError {
 /// # Errors
 /// When `barrier` cannot encrypt a name.
 pub fn later_key_prefixes(barrier: &dyn Barrier) -> Result<[Vec<u8>; 2], BarrierError> {
-    // The second: 0.1.0 restored snapshots of format 0 as they were, and such a cluster is usable after `generate-root`.
+    // The second prefix is needed because 0.1.0 restored snapshots of format 0 unconverted, and such a cluster is usable after `generate-root`.
     Ok([
         barrier.key("sys/rights-version")?,
         barrier.prefix("sys/token/root")?,
@@ -75,7 +75,7 @@ pub fn later_key_prefixes(barrier: &dyn Barrier) -> Result<[Vec<u8>; 2], Barrier
 /// The result of a conversion.
 #[derive(Debug)]
 pub struct Format0Conversion {
-    /// The rows to write and to delete.
+    /// The records to write and to delete.
     pub changes: StoredBatch,
     /// Number of key/value mounts.
     pub mounts: usize,
@@ -105,7 +105,7 @@ struct MountContents {
     has_unwrapped: bool,
 }
 
-/// Converts the rows of a format 0 state, which it takes one by one, in any order.
+/// Converts the records of a format 0 state, which it takes one by one, in any order.
 pub struct Format0Converter<'a> {
     barrier: &'a dyn Barrier,
     wrap: &'a dyn SealWrap,
@@ -129,7 +129,7 @@ impl<'a> Format0Converter<'a> {
         }
     }
 
-    /// Verifies one row other than the wrapped keys and the seal configuration.
+    /// Verifies one record other than the wrapped keys and the seal configuration.
     ///
     /// # Errors
     /// `Decrypt`, `Unknown` or `Malformed`.
@@ -224,7 +224,7 @@ impl<'a> Format0Converter<'a> {
         Ok(())
     }
 
-    /// Checks the rows against each other, and encrypts the new ones.
+    /// Checks the records against each other, and encrypts the new ones.
     ///
     /// # Errors
     /// `RootTokens`, `NotWrapped` or `Encrypt`.

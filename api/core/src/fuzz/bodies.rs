@@ -80,7 +80,7 @@ fn target_seeds() -> Vec<Vec<u8>> {
     ])
 }
 
-/// An accepted body is within its bound, and reads back the same once it is stored as JSON.
+/// Asserts that an accepted body is within its limit, and reads back the same once it is stored as JSON.
 fn check_body(content_type: &'static str, input: &[u8]) -> bool {
     let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
     let bounds = BodyBounds {
@@ -111,7 +111,7 @@ fn count_values(value: &Value) -> usize {
     }
 }
 
-/// An accepted path has no relative or empty segment, and no control character.
+/// Asserts that an accepted path has no relative or empty segment, and no control character.
 fn check_target(input: &[u8]) -> bool {
     let Ok(uri) = Uri::try_from(input) else {
         return false;

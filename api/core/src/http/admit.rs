@@ -2,8 +2,8 @@
 //!
 //! Invariants
 //! - A request without a valid token gets a small body, a short time to send it, and a slot from which it may be evicted ([`FairSlotPool`](crate::slots::FairSlotPool)). It ends with 403, unless the endpoint needs no token.
-//! - A valid token is never refused because this node lags: a token that is not found here is looked up again after a linearizable barrier.
-//! - Nor is it refused because this node has lost its HSM: the request is admitted, and the node that executes it decides.
+//! - A valid token is not refused because this node lags, unless the client has requested a stale read: a token that is not found here is looked up again once this node has applied the leader's read index, or is left to the leader.
+//! - Nor is it refused because this node has lost its HSM, unless the request is about this node: the request is admitted, and the node that executes it decides.
 //! - Admission grants no access: the node that executes the request looks the token up again at that moment.
 
 use std::{
@@ -49,7 +49,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A request that has passed admission.
 pub(super) struct AdmittedRequest<'s> {
-    /// The state of the unsealed node. `None` only for endpoints about the node itself.
+    /// The state of the unsealed node. `None` only on a sealed node, for endpoints about the node itself.
     pub(super) core: Option<Arc<Core>>,
     /// The entry of the request's token, if admission has found it.
     pub(super) cached_token: Option<CachedToken>,
@@ -60,7 +60,7 @@ pub(super) struct AdmittedRequest<'s> {
 
 /// The capacity that an admitted request holds until it is done.
 pub(super) enum AdmissionPermit<'s> {
-    /// The request has a valid token.
+    /// The request has a valid token, or one that exists but cannot be decrypted without this node's HSM.
     Authenticated(RequestPermit<'s>),
     Unauthenticated(FairSlot),
     /// A query for the node's status. It is never limited, or an overloaded node would be taken for a dead one.
@@ -94,7 +94,7 @@ impl AdmissionRequest<'_> {
 }
 
 impl HttpServer {
-    /// Identifies the caller and acquires a permit. Waits until `deadline` at most for the core or a leader.
+    /// Identifies the caller and acquires a permit. Waits until `deadline` at most for auto-unseal or a leader.
     pub(super) async fn admit(
         &self,
         admission: AdmissionRequest<'_>,
@@ -239,7 +239,7 @@ impl HttpServer {
                     .as_ref()
                     .is_some_and(|cached| cached.entry.is_used_up())
             {
-                // This may be a retry of the request that has its last use.
+                // This may be a retry of the request that took the token's last use.
                 return Ok((core, None));
             }
             if self.from_follower
@@ -247,7 +247,7 @@ impl HttpServer {
                     request::forwarded_request_id(admission.headers, storage.committed())
                 && storage.idempotency_record(&id).await?.is_some()
             {
-                // The request was executed, and its token expired or was revoked then or since. This copy only fetches the stored response.
+                // The request was executed, and its token expired or was revoked then or since. This attempt only fetches the stored response.
                 return Ok((core, None));
             }
             match self.filter_unexpired(token_entry) {
@@ -300,7 +300,7 @@ impl HttpServer {
             return self.admit_unauthenticated(core, admission);
         }
 
-        // Only a stored entry is decrypted, so the token was issued by this cluster.
+        // The lookup calls the HSM only to decrypt an entry that it has found, so the token was issued by this cluster.
         let permit = self
             .settings
             .limits
@@ -314,7 +314,7 @@ impl HttpServer {
         })
     }
 
-    /// Returns the node's core, and waits for it if the node is about to have one.
+    /// Returns the node's core. Waits for it if the node is about to have one, as during auto-unseal.
     pub(super) async fn wait_for_core(&self, deadline: Instant) -> Result<Arc<Core>, ApiError> {
         if let Some(core) = self.node.core() {
             return Ok(core);
@@ -420,7 +420,7 @@ impl AdmissionPermit<'_> {
         )
     }
 
-    /// Protects the request's slot from eviction, because its execution begins. The slots of unauthenticated requests are shared fairly among tenants and the root namespace's mounts: a login can wait long for another system.
+    /// Protects the request's slot from eviction, because its execution begins. The slots of unauthenticated requests are shared fairly among top-level namespaces and the root namespace's mounts: a login can wait long for an external system.
     pub(super) fn protect_from_eviction(
         &self,
         core: Option<&Core>,
@@ -446,7 +446,7 @@ async fn read_to_limit<B: RequestBody>(
     mut reserve_memory: impl FnMut(usize) -> Result<(), ApiError>,
 ) -> Result<Bytes, ApiError> {
     let mut body = pin!(body);
-    // The announced length is not trusted, so little is preallocated.
+    // The declared length is not trusted, so little is preallocated.
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let reserved = announced.min(max_bytes).min(MAX_PREALLOCATED_BODY_BYTES);
     let mut reserved_kib = reserved.div_ceil(1024);

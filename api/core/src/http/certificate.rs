@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A client that presents a certificate has its key: the handshake has proved it, here or at the load balancer. Nothing else is checked: the code that uses a certificate decides which CAs it trusts.
-//! - A load balancer's own certificate is never taken for its client's.
+//! - With `client_cert_header` set, an authorized load balancer's own certificate is never taken for its client's. Without it, the certificate is always that of the TLS peer.
 //! - The certificate header between nodes is trusted only on a request that another node forwards, never from a client.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};

@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //! - What the follower has read may be stale. The command carries the index at which each value was written, and is applied only if those are unchanged. So the decision is equivalent to one made on the leader at that moment.
-//! - Anything but a plain success is decided again by the leader, on the whole request. The same ID is used if the command may have been written; another one if it is known to have failed its conditions.
+//! - Unless the command is committed, the leader decides again, on the whole request. The request keeps its ID, unless the command is known to have failed its preconditions.
 
 use std::sync::Arc;
 
@@ -21,9 +21,9 @@ use crate::{
 pub(super) enum FollowerWriteOutcome {
     /// The leader has committed the command.
     Committed(HttpResponse),
-    /// Nothing was written under this ID: forward the request to the leader.
+    /// This attempt has written nothing: forward the request to the leader under the same ID. An earlier request with a client-chosen ID may have been applied; the leader then replays its response.
     Forward,
-    /// Nothing was written, and the ID is used up: forward the request under a new one.
+    /// The command has failed its preconditions, and the log remembers that under its ID: forward the request under a new one.
     ForwardWithNewId,
     /// The command may have been applied: forward the request under the same ID.
     OutcomeUnknown,

@@ -33,6 +33,7 @@ pub(super) struct RequestHead {
     pub(super) client: ClientAddr,
     pub(super) certificates: Certificates,
     pub(super) deadline: Instant,
+    /// Becomes [`ApiRequest::shared`].
     pub(super) label: Arc<RequestLabel>,
     shares_suffice: bool,
 }
@@ -137,7 +138,7 @@ impl RequestHead {
     pub(super) fn endpoint_facts(&self, core: Option<&Core>) -> EndpointFacts {
         let facts = dispatch::endpoint_facts(core, self.operation, &self.path);
         if self.wants_help && facts.placement == Placement::ThisNode && core.is_some() {
-            // Help is audited wherever there are audit devices.
+            // On an unsealed node, help goes through the pipeline, so that it is audited.
             return EndpointFacts {
                 placement: Placement::AnyNode,
                 ..facts

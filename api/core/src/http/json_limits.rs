@@ -1,8 +1,8 @@
 //! Limits on the structure of a request body, checked in one pass before it is parsed.
 //!
 //! Invariants
-//! - The check allocates nothing that grows with the body, and stops at the first limit that is exceeded.
-//! - An error names the limit and its setting, and quotes nothing of the body.
+//! - The check allocates only for the depth of nesting, which is bounded.
+//! - An error names the limit, and its setting if it has one, and quotes nothing of the body.
 
 use crate::message::error::ApiError;
 

@@ -1,10 +1,10 @@
 //! Limits on requests in flight, and on the bytes of their bodies.
 //!
-//! Requests with a valid token, requests that other nodes forward, and unauthenticated requests have separate pools, so that none of them can starve the others.
+//! Clients' requests with a valid token, forwarded requests with a valid token, and unauthenticated requests have separate pools, so that none of them can starve the others.
 //!
 //! Invariants
-//! - Nothing waits here: a request over a limit is refused at once, with 503 and `Retry-After`, so that no queue grows.
-//! - Counting a request that has a valid token costs two atomic operations.
+//! - Nothing waits here: a request over a limit is refused at once, with 503 and `Retry-After`, or evicts another unauthenticated one, so that no queue grows.
+//! - Counting a request that has a valid token takes no lock.
 
 use std::{
     net::IpAddr,
@@ -86,6 +86,7 @@ impl RequestLimits {
         Self(Arc::new(RequestPools {
             clients: pool(),
             nodes: pool(),
+            // The names are released values of a metric label. "Strangers" are unauthenticated clients.
             unauthenticated: FairSlotPool::new(max_requests, "strangers"),
             unauthenticated_bodies: FairSlotPool::new(bodies, "strangers_bodies"),
         }))

@@ -1,6 +1,6 @@
 //! Admission of `sys/metrics`, which has to work while the cluster does not.
 //!
-//! Invariant: it never waits long for a leader. Without one, a token that this node does not know to be revoked is accepted, but only for this endpoint.
+//! Invariant: it never waits long for a leader. Without one, the token is checked against this node's own state, as in a stale read.
 
 use std::time::{Duration, Instant};
 

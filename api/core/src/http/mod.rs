@@ -1,13 +1,13 @@
 //! HTTP around the [pipeline](crate::dispatch): decode the head → admit → read the body → choose the node → execute, forward or retry.
 //!
 //! Invariants
-//! - Reads are served here after a linearizable barrier, unless the client requests a stale one; only the leader commits writes.
+//! - A read is served here once this node has applied the leader's read index, unless the client requests a stale one. A node that lags forwards it instead. Only the leader commits writes.
 //! - A request that a follower has forwarded is never forwarded again.
 //! - A request that [needs an HSM](crate::dispatch::failover) which this node has lost goes to the leader, or waits for the next one.
-//! - No body is read before the token is looked up, except for the few endpoints that need none ([`admit`]).
-//! - No response comes from the state of a leader that has been deposed, whether it knows that or not.
-//! - Every request ends by its deadline; a panic in a handler is a 500, never the end of the process.
-//! - Neither path nor content of a request is logged: names of secrets are secrets.
+//! - No body is kept before the token is looked up, except within the limits for unauthenticated requests ([`admit`]).
+//! - No read or write is decided on the state of a leader that has been deposed, whether it knows that or not. The exceptions are stale reads, metrics, and endpoints about the node itself.
+//! - Every request has its response by its deadline, though a stream may go on; a panic in a handler is a 500, never the end of the process.
+//! - The server log has neither path nor content of a request: names of secrets are secrets.
 
 mod admit;
 mod certificate;
@@ -97,7 +97,7 @@ struct HttpServer {
     settings: HttpSettings,
     /// Requests come from a follower, and are never forwarded again.
     from_follower: bool,
-    /// For HTTP/2, where every request is a task of its own.
+    /// Timers for the deadlines of HTTP/2 requests, each of which is a task of its own.
     timers: TimerPool,
     /// The routes outside `/v1`.
     console_router: axum::Router,

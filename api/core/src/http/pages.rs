@@ -23,7 +23,7 @@ use crate::{
     ports::BodyStream,
 };
 
-/// Headers of the browser's request that describe the user to audit devices and load balancers' rules; and the request ID by which a form that a load balancer sends twice is applied once. The pipeline binds that ID to path and body, so a page's requests can share it.
+/// The headers of the browser's request that its API requests get too. They describe the user to audit devices and to rules on client addresses, and carry the request ID, by which a form that a load balancer sends twice is applied once. That ID is bound to path and body, so a page's requests can share it.
 const PASSTHROUGH_HEADERS: [HeaderName; 3] = [
     HeaderName::from_static(REQUEST_ID),
     HeaderName::from_static("x-forwarded-for"),
@@ -101,6 +101,7 @@ pub(super) async fn serve_page<B: RequestBody>(
         page.headers.remove(name);
     }
     page.headers.extend(head.headers);
+    // The table's `web` is a pair of log index and settings.
     let mounts = server.node.core().map(|core| core.mounts().cached());
     for (name, values) in mounts.iter().flat_map(|table| &table.web.1.headers) {
         // The names were validated when they were stored.

@@ -52,7 +52,7 @@ pub(super) async fn wait_for_consistency(
         .map_or(0, |(_, index)| *index);
     let applied = storage.applied();
 
-    // An index so far ahead cannot have come from this cluster.
+    // An index so far ahead cannot be reached before the deadline.
     if seen_index > applied.saturating_add(MAX_AWAITED_INDEX_LAG)
         && consistency.stale
         && consistency.when_behind == LagBehavior::Wait

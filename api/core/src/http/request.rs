@@ -1,7 +1,7 @@
 //! Decodes the parts of an HTTP request, with every limit applied.
 //!
 //! Invariants
-//! - Nothing a client sends is indexed or unwrapped; what does not decode is a 400 that says why.
+//! - Nothing a client sends is indexed or unwrapped; what does not decode is a client error (4xx).
 //! - No error text repeats content of a body: it may be a secret.
 
 use std::fmt::Write as _;

@@ -202,7 +202,7 @@ impl HttpServer {
             return Ok(ReadOutcome::NeedsWrite { maybe_applied });
         }
 
-        // If the leader does not serve it, this node does after all.
+        // If the leader does not serve it, this node catches up and serves it.
         if self.should_read_at_leader(api, &consistency) {
             match Box::pin(self.read_at_leader(api, body)).await {
                 Ok(response) => return Ok(ReadOutcome::Served(response)),
@@ -229,7 +229,7 @@ impl HttpServer {
         facts: EndpointFacts,
         consistency: &ReadConsistency,
     ) -> bool {
-        // The token was used up or revoked by an earlier copy of the request, so this copy only fetches the stored response, as a write does. A DR secondary is exempt, because it admits every request without a caller.
+        // The token was used up or revoked by an earlier attempt of the request, so this attempt only fetches the stored response, as a write does. A DR secondary is exempt, because its admission sets `cached_token` for no request.
         let is_replay_only = self.from_follower
             && api.cached_token.is_none()
             && api.token.is_some()
@@ -247,8 +247,7 @@ impl HttpServer {
             && !failover::is_node_local(api.operation, &api.path, &api.headers)
     }
 
-    /// Ends a request that was not admitted. One without a valid token counts against rate limit quotas and is audited.
-    /// One that a DR secondary does not serve is only audited: refused clients must not use up the quota that a promotion needs.
+    /// Ends a request that was not admitted. One without a valid token, or for an unknown namespace, counts against rate limit quotas and is audited. One that a DR secondary does not serve is only audited: refused clients must not use up the quota that a promotion needs. Other errors are not audited.
     pub(super) async fn reject(
         &self,
         head: RequestHead,
@@ -317,7 +316,7 @@ fn effective_consistency(
     if sys::seal::shares::is_share_endpoint(&api.path)
         || !(api.operation.is_write() || facts.read_only)
     {
-        // Only the leader has the state of a share operation, or can execute a read that writes.
+        // Only the leader has the state of an operation that collects recovery shares, or can execute a read that writes.
         consistency.stale = false;
     }
     Ok(consistency)

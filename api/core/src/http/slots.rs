@@ -1,6 +1,6 @@
 //! A bounded number of slots for unauthenticated clients, shared fairly between their addresses.
 //!
-//! When all are taken, the oldest slot of the address that holds the most is evicted. So no address can lock others out, and there is no per-address limit, which would be too small where a load balancer makes thousands of clients look like one. A new request or connection gets a slot, and a quick one, as those of honest clients are, is done before it is evicted.
+//! When all are taken, the oldest unprotected slot of the address that holds the most is evicted. So no address can lock others out with unprotected slots, and there is no per-address limit, which would be too small where a load balancer makes thousands of clients look like one. A new request or connection gets a slot unless all are protected, and a quick one, as those of honest clients are, is done before it is evicted.
 //!
 //! Invariants
 //! - No more than `capacity` slots are held at any time; nothing waits here.
@@ -188,7 +188,7 @@ impl FairSlot {
         Ok(())
     }
 
-    /// Like [`FairSlot::protect`], if `group` has fewer protected slots than remain. So a group that hangs gets half of the pool, the next a quarter, and so on.
+    /// Like [`FairSlot::protect`], if `group` has fewer protected slots than the pool has left for all groups. So a group whose requests hang gets half of the pool, the next a quarter, and so on.
     pub(crate) fn protect_in_group(&self, group: &str) -> Result<(), EvictedError> {
         let mut state = self.pool.lock();
         let remaining = self

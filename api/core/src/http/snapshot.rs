@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A body is never in memory as a whole, in either direction.
-//! - A snapshot is this node's state after a linearizable barrier, which may fail if a stale one is requested. Any node serves it.
+//! - A snapshot is this node's state once it has applied the leader's read index. If a stale one is requested, it is served even without a read index. Any node serves it.
 //! - No data of a restore is accepted without a valid token, except on a node that belongs to no cluster.
 //! - A restore is executed by the leader. Its body can be sent there only once, so it is not retried.
 
@@ -124,7 +124,7 @@ impl HttpServer {
     ) -> Result<HttpResponse, ApiError> {
         let consistency = request::read_consistency(&api.headers)?;
         if consistency.stale {
-            // A client may send that header with every request. Its backups are stale only without a quorum.
+            // A client may send that header with every request. Its snapshots are stale only if no read index arrives in time.
             let deadline = leader_deadline.min(Instant::now() + STALE_LEADER_TIMEOUT);
             if let Err(error) = core.storage().linearize(deadline).await {
                 tracing::warn!(%error, "serving a stale snapshot, which may lack recent writes");

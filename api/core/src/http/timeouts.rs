@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// Longest time a request waits while there is no leader; more than any failover takes.
+/// Longest time a request waits while there is no leader; more than a normal failover takes.
 pub(super) const MAX_LEADER_WAIT: Duration = Duration::from_secs(15);
 /// Interval at which a waiting request polls for a leader.
 pub(super) const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);

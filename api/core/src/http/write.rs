@@ -34,7 +34,7 @@ const CONFLICT_LOCK_TIMEOUT: Duration = Duration::from_millis(250);
 impl HttpServer {
     /// Executes a write on the leader, and waits for one if there is none.
     ///
-    /// The write is sent again after a loss of leadership, or of the connection to the leader: its ID ensures that it is applied once. `maybe_applied` means that an earlier copy may have been applied.
+    /// The write is sent again after a loss of leadership, or of the connection to the leader: its ID ensures that it is applied at most once. `maybe_applied` means that an earlier attempt may have been applied.
     pub(super) async fn execute_write(
         &self,
         core: &Arc<Core>,
@@ -44,7 +44,7 @@ impl HttpServer {
         mut maybe_applied: bool,
     ) -> Result<HttpResponse, ApiError> {
         let leader_deadline = leader_wait_deadline(api.deadline);
-        // This node's commit index may be so old that the log's idempotency records no longer reach back to it.
+        // Whether nothing can have been committed under this ID yet. A client may have used its own ID before.
         let mut is_first_copy = !api.has_client_request_id;
 
         if self.can_prepare_on_follower(&api, facts) {
@@ -61,7 +61,7 @@ impl HttpServer {
         loop {
             // The next leader must recognize what an attempt here has committed.
             is_first_copy &= !maybe_applied && !api.label.has_used_token.load(Ordering::Relaxed);
-            // The first copy counts as first seen when it reaches the leader, however far this node lags. Later copies carry the index at which the request arrived here.
+            // A command is rejected if its request was first seen before the oldest idempotency record, and this node's commit index may be that old. So for a first attempt the leader supplies the index. Later attempts carry the index at which the request arrived here.
             let encode_id = if is_first_copy {
                 RequestId::to_first_forwarded
             } else {
@@ -77,7 +77,7 @@ impl HttpServer {
                     .await
                 {
                     Ok(response) => Ok(response),
-                    // Reading an earlier copy's response may need the HSM.
+                    // Reading an earlier attempt's response may need the HSM.
                     Err(error) => {
                         Err(failover::reroute_on_hsm_error(&*self.node, &api, error).await)
                     }
@@ -106,7 +106,7 @@ impl HttpServer {
             maybe_applied |= matches!(outcome, Err(ApiError::OutcomeUnknown));
             if self.from_follower {
                 return match outcome {
-                    // "Nothing was written" would be false if an earlier copy was applied.
+                    // "Nothing was written" would be false if an earlier attempt was applied.
                     Err(ApiError::NotLeader) if maybe_applied => Err(ApiError::OutcomeUnknown),
                     outcome => outcome,
                 };
@@ -152,18 +152,18 @@ impl HttpServer {
         if facts.changes_mounts {
             mounts_guard = Some(core.mounts().acquire_change_permit().await);
         }
-        // Clears the flag of an earlier attempt, maybe as a follower, which says nothing about this one.
+        // Clears the flag that the request has changed something. An earlier attempt, maybe as a follower, says nothing about this one.
         api.request_id.take_changed();
 
         for attempt in 0..MAX_CONFLICT_ATTEMPTS {
             let mut replay = None;
             if maybe_applied || self.from_follower || api.has_client_request_id {
-                // An earlier copy may have been applied, and then its response is the one to return.
+                // An earlier attempt may have been applied, and then its response is the one to return.
                 match storage.idempotency_record(&api.request_id).await? {
                     Some(IdempotencyRecord::Applied { index, answer }) if !answer.is_empty() => {
                         replay = Some(Replay::new(index, answer));
                     }
-                    // An empty record is one step of several, or has no response: execution continues from there.
+                    // No response is stored, because the command was one step of several or its response was empty. The request is executed again, and its ID keeps that command from being applied twice.
                     Some(IdempotencyRecord::Applied { .. }) | None => {}
                     Some(IdempotencyRecord::CheckFailed) => {
                         api.request_id = api.request_id.derive_retry();
@@ -183,7 +183,7 @@ impl HttpServer {
             let status = outcome_status(&outcome);
 
             match &outcome {
-                // A value that the request has read has changed since.
+                // A write conflict: a value that the request has read has changed since.
                 Err(ApiError::Overtaken) if !has_written => {
                     api.request_id = api.request_id.derive_retry();
                     // Conflicting requests are retried one at a time, unless one of them takes long.
@@ -200,7 +200,7 @@ impl HttpServer {
                     }
                     continue;
                 }
-                // The HSM is back. A follower would not know that the one retry for this case has been used.
+                // The HSM failed and works again, so this node still leads. It retries itself: only one such retry is allowed, and a forwarding follower could not count it.
                 Err(ApiError::NotLeader)
                     if is_rerouted
                         && !has_written
@@ -209,7 +209,7 @@ impl HttpServer {
                 {
                     continue;
                 }
-                // The next leader must know that this copy is a retry, or it takes another use.
+                // The next leader must know that its attempt is a retry, or it consumes another use of the token.
                 Err(ApiError::NotLeader | ApiError::NoLeader)
                     if api.has_client_request_id
                         && api.label.has_used_token.load(Ordering::Relaxed) =>
@@ -243,7 +243,7 @@ fn outcome_status(outcome: &Result<HttpResponse, ApiError>) -> StatusCode {
     }
 }
 
-/// Whether to send a write again after this outcome of its latest copy.
+/// Whether to send a write again after this outcome of its latest attempt.
 fn should_retry(
     outcome: &Result<HttpResponse, ApiError>,
     facts: EndpointFacts,
@@ -252,7 +252,7 @@ fn should_retry(
     match outcome {
         Err(ApiError::NotLeader | ApiError::NoLeader) => true,
         Err(ApiError::OutcomeUnknown) => facts.is_retryable,
-        // An earlier copy may have been applied: "nothing was written" is true of this copy only.
+        // An earlier attempt may have been applied: "nothing was written" is true of this one only.
         Err(
             ApiError::Unavailable(_)
             | ApiError::Overtaken
@@ -264,7 +264,7 @@ fn should_retry(
     }
 }
 
-/// The outcome to report to the client. A refusal applies only to the last copy. If an earlier one may have been applied, it says nothing about the request: a token that has revoked itself is refused afterwards.
+/// The outcome to report to the client. A refusal applies only to the last attempt. If an earlier one may have been applied, it says nothing about the request: a token that has revoked itself is refused afterwards.
 fn final_outcome(
     outcome: Result<HttpResponse, ApiError>,
     maybe_applied: bool,

@@ -1,4 +1,4 @@
-//! Namespaces and mounts that keep the identifiers they had on another server.
+//! Builds the namespaces and mounts of an import, so that they can keep the identifiers they had in the source cluster.
 
 use serde_json::{Map, Value};
 use strongroom_kit::{Failure, fields::StringMap};

@@ -28,7 +28,7 @@ pub(super) static ENDPOINTS: LazyLock<Endpoints> = LazyLock::new(|| {
     Endpoints::new("system", "Imported settings", parts.into_iter().flatten())
 });
 
-/// Collects all quotas, which are stored as one row. Its methods take the fields of the requests to `sys/quotas`, with exact types.
+/// Collects all quotas, which are stored as one value. Its methods take the fields of the requests to `sys/quotas`, with exact types.
 pub struct QuotaSet {
     quotas: Quotas,
     mounts: MountTable,

@@ -21,7 +21,7 @@ use crate::{
 /// Mounts that one command removes.
 const MOUNTS_PER_COMMAND: usize = 100;
 
-/// Deletes as much as it can. Must be called again as long as the namespace is in the mount table.
+/// Deletes as much as it can of a namespace that is tainted, that is, marked for deletion. Must be called again as long as the namespace is in the mount table.
 pub(crate) async fn remove_namespace(
     core: &Core,
     namespace: &Namespace,

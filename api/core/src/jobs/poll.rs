@@ -1,6 +1,6 @@
 //! Decides when the leader scans a queue in storage again.
 //!
-//! A scan steps over the tombstones of all entries that have left the queue since the last compaction. After a bulk revocation, even an empty queue is therefore slow to scan, and it stays so for as long as little is written.
+//! A scan steps over RocksDB's tombstones of all entries that have left the queue since the last compaction. After a bulk revocation, even an empty queue is therefore slow to scan, and it stays so for as long as little is written.
 
 use std::time::{Duration, Instant};
 

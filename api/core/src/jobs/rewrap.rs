@@ -127,6 +127,7 @@ async fn try_step(
         }
     }
 
+    // On a DR secondary, replicated values keep their barrier key terms.
     progress.kept_terms |= was_secondary || storage.barrier().dr_role().is_secondary();
     progress.put(precondition, &mut batch)?;
     storage
@@ -143,7 +144,7 @@ async fn try_step(
     Ok(())
 }
 
-/// Writes the `examined` value in a command of its own, and re-encrypts it again if a concurrent write has replaced it.
+/// Writes the value of `outcome` in a command of its own, and re-encrypts it again if a concurrent write has replaced it.
 async fn rewrap_single_value(
     storage: &Storage,
     key: &[u8],

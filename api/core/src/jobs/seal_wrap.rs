@@ -5,7 +5,7 @@
 //! Invariants
 //! - A mount that was ever changed reads values in every form that it has had, so no order of events makes one unreadable.
 //! - A value is replaced only if neither it nor the mount has changed since it was read.
-//! - When seal wrap is turned on, all values are converted: only the engine knows which of them are secrets.
+//! - When seal wrap is turned on, all of the mount's values are converted, not just secrets: only the engine knows which those are.
 
 use std::time::Instant;
 
@@ -62,7 +62,7 @@ enum ConversionProgress {
 }
 
 impl SealWrapConverter {
-    /// Takes one bounded step. Returns `false` if there is nothing to do. Only the leader can call this; `disabled` is its `disable_sealwrap` setting.
+    /// Takes one bounded step. Returns `false` if there is nothing to do. Only the leader can call this; `disable_sealwrap` is its setting of that name.
     ///
     /// # Errors
     /// After any error the next step continues, on whichever node leads then.
@@ -73,6 +73,7 @@ impl SealWrapConverter {
         deadline: Instant,
     ) -> Result<bool, StorageError> {
         let table = core.mounts().current(core.storage()).await?;
+        // `import` is a pair of log index and import state.
         if table.import.1.is_incomplete() || core.storage().barrier().dr_role().is_secondary() {
             self.wrapped_responses = WrappedResponsePass::default();
             return Ok(false);
@@ -172,7 +173,7 @@ impl SealWrapConverter {
         let mut batch = Batch::default();
         let mut bytes = 0;
         let mut last_key = None;
-        // Each direct value takes an HSM call: a slow HSM must leave time to commit what was read.
+        // Each value with direct seal wrap takes an HSM call: a slow HSM must leave time to commit what was read.
         let started_at = Instant::now();
         let budget = deadline.saturating_duration_since(started_at) / 4;
 
@@ -234,7 +235,7 @@ impl SealWrapConverter {
     }
 }
 
-/// The condition that must be met before no value has direct seal wrap, as a clause for operators. `None` if no value has it or will get it.
+/// What the operator must bring about so that no value has direct seal wrap, as a clause for an error message. `None` if no value has it or will get it.
 ///
 /// # Errors
 /// The mount table or the settings cannot be read.

@@ -1,9 +1,9 @@
 //! The leader's expiry sweep: revokes expired tokens and leases, and removes what revoked tokens have left.
 //!
-//! An expired token is refused on every node from the moment it expires, swept or not. The sweep only removes data that is no longer needed.
+//! An expired token is refused on every node from the moment it expires, swept or not; the sweep only removes its data. An expired lease becomes a pending revocation, which the [workers](super::workers) carry out.
 //!
 //! Invariants
-//! - Everything that expires in the same [`EXPIRY_BUCKET_SECS`](crate::token) is listed in one bucket, which is found by its name. Nothing else is read, however many tokens there are, and a new leader continues at once.
+//! - Everything that expires in the same [`EXPIRY_BUCKET_SECS`](crate::token) is listed in one bucket, a folder that is found by its name. No token is read before its bucket is due, however many there are, and a new leader continues at once.
 //! - Work is done in bounded steps, each of which records what is left. If a leader fails in between, the next one does the rest.
 //! - Nothing blocks the remaining cleanup: not its size, not a damaged entry, not a clock that was wrong for a while.
 
@@ -96,7 +96,7 @@ impl ExpirySweeper {
     }
 }
 
-/// Whether the cluster is a DR secondary. Refreshes the keyring first: a new leader may not have decrypted that of a demotion yet.
+/// Whether the cluster is a DR secondary. A primary refreshes its keyring first: a new leader may not have decrypted the keyring that a demotion has written yet.
 async fn is_secondary(storage: &Storage) -> Result<bool, BarrierError> {
     let barrier = storage.barrier();
     if barrier.dr_role().mode == DrMode::Primary {
@@ -227,7 +227,7 @@ async fn revoke_expired(
             continue;
         }
 
-        // The entry is not a lease's, so it is a token's.
+        // The entry is not a lease's, so it is a token's: `h` and the token's ID in storage.
         let id = name.strip_prefix('h').unwrap_or(name);
         if let Some(stored_token) = read_token_if_intact(storage, id).await?
             && stored_token.entry.is_expired(now_ms)

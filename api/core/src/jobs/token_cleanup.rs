@@ -1,7 +1,9 @@
 //! Removes what revoked and expired tokens have left: child tokens, leases, and cubbyholes.
 //!
+//! Revoking a token leaves a *marker* in [`REVOKED_FOLDER`], which means that this cleanup is still to be done.
+//!
 //! Invariants
-//! - A token's marker in [`REVOKED_FOLDER`] is deleted only after one step has read each of its folders from start to end.
+//! - A token's marker is deleted only after one step has read each of its folders from start to end.
 //! - Positions are only in memory. After an error or a change of leader, the next pass over the markers finds all that is left.
 
 use super::{

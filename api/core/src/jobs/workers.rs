@@ -1,7 +1,7 @@
 //! The leader's background work: revocations and periodic tasks of each mount, and deletion of namespaces.
 //!
 //! Invariants
-//! - Each mount has its own periodic task, and each external system its own revocation task, so one that hangs or fails holds up no other. There are at most [`MAX_TASKS`] at a time, and [`MAX_TASKS_PER_TENANT`] of each kind for a top-level namespace.
+//! - Each mount has its own periodic task, and each external system its own revocation task, so one that hangs or fails holds up no other while slots are free. There are at most [`MAX_TASKS`] at a time, and [`MAX_TASKS_PER_TENANT`] of each kind for a *tenant*: a top-level namespace and all below it.
 //! - The remaining work is in storage. The tasks are aborted when leadership is lost, and the next leader starts them again.
 
 use std::{
@@ -65,6 +65,7 @@ struct LeaderTaskState {
 /// Schedules and owns the leader's background tasks. Dropping it aborts them all.
 #[derive(Default)]
 pub(crate) struct LeaderTasks {
+    /// Only the outcome of a revocation is used. The other kinds return `Revoked` for success.
     tasks: JoinSet<Result<RevocationOutcome, ApiError>>,
     /// Keyed by kind, and by the mount's UUID, the revocation queue, or the namespace's ID.
     states: HashMap<(LeaderTaskKind, String), LeaderTaskState>,
@@ -95,6 +96,7 @@ impl LeaderTasks {
         let now = Instant::now();
         let clock = RevocationClock::new(now_ms, None);
         let table = core.mounts().current(core.storage()).await?;
+        // `import` is a pair of log index and import state. Until an import is activated, nothing is revoked and no periodic task runs.
         let is_paused = table.import.1.is_paused();
         // Hash order makes the order of mounts and queues differ each time, so that the same ones do not always miss a slot.
         let mut mounts = HashMap::new();
@@ -151,6 +153,7 @@ impl LeaderTasks {
             });
         }
 
+        // A namespace that is being deleted has the state `tainted` in its `sys/` mount.
         for system in table
             .namespaces
             .values()
@@ -291,7 +294,7 @@ async fn run_periodic_task(
             match result {
                 Err(ApiError::Overtaken) => {}
                 Err(error) => {
-                    // The error is not logged, because its text may contain names.
+                    // The error is not logged, because its text may contain names of secrets.
                     tracing::warn!(kind = %mount.kind, "a mount's periodic task failed and will be retried");
                     return Err(error);
                 }

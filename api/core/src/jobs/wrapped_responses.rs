@@ -113,7 +113,7 @@ async fn convert_response(
     let Some(mount) = token.and_then(|token| wrapped::origin_mount(table, &token)) else {
         return Ok(());
     };
-    // As for the mount's own values, a suspension unwraps nothing.
+    // As for the mount's own values, `disable_sealwrap` removes seal wrap from nothing that is stored.
     if !mount.is_supported()
         || mount
             .seal_wrap_changed

@@ -1,7 +1,7 @@
 //! Every way a request can fail, and the one place where that becomes an HTTP status.
 //!
 //! Invariants
-//! - No text holds a secret, a key, a token or a stored value; details of internal failures go to the log only.
+//! - The details of an internal error go to the server log only. Other messages go to the client, and may quote its request or an external system, so the audit log shows only fixed phrases of them.
 //! - Every variant is listed in [`http_mapping`]; there is no default.
 
 use http::{HeaderValue, StatusCode, header};
@@ -39,7 +39,7 @@ pub(crate) trait HttpErrorMapping {
     /// The HTTP status of the error.
     fn status(&self) -> StatusCode;
 
-    /// The response for a client or a follower. Server faults are logged here, once. Client errors are not, nor are errors that a follower resolves by retrying.
+    /// The response for a client or a follower. Errors are logged here, once, at the level in [`http_mapping`]. Client errors are not, nor are failures of external systems, overload, and errors that a follower resolves by retrying.
     fn into_response(self, to_follower: bool) -> HttpResponse;
 }
 
@@ -98,6 +98,8 @@ enum ErrorBody {
 }
 
 /// The status, log level and body of an error, and the value of [`NOT_LEADER`] that tells a forwarding follower the outcome.
+///
+/// `Overtaken` is a write conflict, `NoRoom` a nearly full disk. `Refused` and `Away` mean that an external system has rejected a call or is unreachable.
 #[rustfmt::skip]
 fn http_mapping(error: &ApiError) -> (StatusCode, ErrorLogLevel<'_>, ErrorBody, Option<&'static str>) {
     use {ApiError as E, StatusCode as S};

@@ -12,9 +12,9 @@ pub static CONSISTENCY: HeaderName = HeaderName::from_static(CONSISTENCY_NAME);
 pub(crate) static APPLIED_INDEX: HeaderName = HeaderName::from_static("x-strongroom-applied-index");
 /// The cluster and the log index that a response is at least as new as.
 pub(crate) static VAULT_INDEX: HeaderName = HeaderName::from_static("x-vault-index");
-/// The node does not lead; nothing was written.
+/// A value of [`NOT_LEADER`]: the node does not lead, and nothing was written.
 pub(crate) const NOTHING_DONE: &str = "nothing-done";
-/// The node led, and cannot tell whether the write will be applied.
+/// A value of [`NOT_LEADER`]: the node led, and cannot tell whether the write will be applied.
 pub(crate) const OUTCOME_UNKNOWN: &str = "unknown";
-/// On a forwarded request whose ID the client has chosen: `first`, or `retry` once an earlier copy may have been applied.
+/// On a forwarded request whose ID the client has chosen: `first`, or `retry` once an earlier attempt may have been applied.
 pub(crate) static CLIENT_CHOSEN_ID: HeaderName = HeaderName::from_static("x-strongroom-own-id");

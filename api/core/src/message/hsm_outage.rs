@@ -1,7 +1,6 @@
 //! Distinguishes a request that failed because this node's HSM is unavailable from other failures with status 503.
 //!
-//! Engines pass errors on as a [`Failure`], which has no variant for that and cannot get one without breaking its
-//! users. So the cause is recorded beside the error, in the task that serves the request. Outside a request nothing is recorded.
+//! Engines pass errors on as a [`Failure`], which has no variant for that; a new one would break released code that matches on it. So the cause is recorded beside the error, in the task that serves the request. Outside a request nothing is recorded.
 
 use std::cell::Cell;
 

@@ -1,4 +1,4 @@
-//! The details of a request that log lines and `sys/in-flight-req` show.
+//! The state that all attempts of a request on this node share.
 
 use std::{
     net::IpAddr,
@@ -12,10 +12,10 @@ use uuid::Uuid;
 
 use super::rate_limit_decision::RateLimitDecision;
 
-/// Describes a request for log lines, metrics and `sys/in-flight-req`. All attempts of the request on this node share it.
+/// Describes a request for log lines, metrics, forwarding and `sys/in-flight-req`, and records what its attempts on this node have done.
 pub(crate) struct RequestLabel {
     pub(crate) method: Method,
-    /// Never logged: names of secrets are secrets.
+    /// Never written to the server log: names of secrets are secrets.
     pub(crate) uri: Uri,
     pub(crate) started_at: Instant,
     pub(crate) client: OnceLock<IpAddr>,

@@ -1,6 +1,6 @@
 //! Rules for the characters and segments of a request's path.
 
-/// Whether a character is invisible, or changes how the rest is displayed. Two names that look alike must be equal.
+/// Whether a character is invisible, or changes how the rest is displayed, so that it could make different names look the same. Letters that merely look alike are not detected.
 pub(crate) fn is_unprintable(character: char) -> bool {
     character.is_control()
         || matches!(character,
@@ -17,7 +17,7 @@ pub(crate) enum InvalidPathError {
     Unprintable,
 }
 
-/// Applies the rules for URLs to a path that arrives in a request's body.
+/// Rejects relative segments and unprintable characters, as for URLs, in a path that arrives in a request's body.
 pub(crate) fn validate_path(path: &str) -> Result<(), InvalidPathError> {
     if path.split('/').any(|segment| matches!(segment, "." | "..")) {
         return Err(InvalidPathError::Relative);

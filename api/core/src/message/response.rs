@@ -424,7 +424,7 @@ impl AsRef<[u8]> for ZeroizingBody {
 
 impl Drop for ZeroizingBody {
     fn drop(&mut self) {
-        // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
+        // Emptied so that `Zeroizing` wipes it faster: it wipes a vector's elements byte by byte, and its spare capacity as a block.
         self.0.clear();
     }
 }

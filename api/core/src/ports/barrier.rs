@@ -1,4 +1,4 @@
-//! The barrier: encryption of every stored name and value. A [`Barrier`] never does I/O.
+//! The barrier: encryption of every stored name and value. A [`Barrier`] does no I/O, except in [`Barrier::catch_up`].
 
 use async_trait::async_trait;
 use zeroize::Zeroizing;
@@ -48,7 +48,7 @@ pub struct BarrierKeyStatus {
     pub install_time_ms: u64,
     /// Values encrypted under it in the whole cluster, as far as this node knows.
     pub encryptions: u64,
-    /// The total number of encryptions under the keys of all terms.
+    /// The total number of encryptions (one for each put) under the keys of all terms.
     pub puts: u64,
     /// A warning for the operator if the key is close to its limit of encryptions.
     pub warning: Option<String>,
@@ -59,7 +59,7 @@ pub struct BarrierKeyStatus {
 pub struct KeysInUse {
     /// Term of the barrier's key.
     pub term: u32,
-    /// The version of the seal key, which wraps them.
+    /// The version of the seal key.
     pub seal_key: u32,
     /// The log index since which they are in use: every value written at a higher one was encrypted by these keys, or by newer ones.
     pub since: u64,
