@@ -1,4 +1,4 @@
-//! `operator convert`: the flags and output of the offline conversion of format 0.
+//! `operator convert`: the flags and output of the offline conversion of format 0, the storage format of early builds. [`crate::format0`] does the work.
 
 use std::path::PathBuf;
 

@@ -1,6 +1,6 @@
 //! `operator storage inspect`: prints the data at rest in a stopped node's data directory, byte for byte.
 //!
-//! The output has every stored key with its encryption layer, length and a hex dump; then the log entries that are newer than anything in the state (after a crash they are applied at the next start). Nothing is decrypted, changed or replayed.
+//! The output has every key of the replicated state with its encryption layer, length and a hex dump; then the puts of the log entries that are newer than any value in the state (after a crash, the committed ones are applied at the next start). Raft's own bookkeeping is left out. Nothing is decrypted, changed or replayed.
 
 use std::{
     io::{self, Write},
@@ -75,7 +75,7 @@ impl InspectedRow {
     }
 }
 
-/// Calls `visit` for every row of the state, then for every newer write in the log. Memory use does not depend on the size of the data.
+/// Calls `visit` for every key-value pair of the state, then for every newer put in the log. Memory use does not depend on the size of the data.
 fn for_each_row(
     stores: &ReadOnlyStores,
     mut visit: impl FnMut(InspectedRow) -> Result<(), StorageInspectError>,

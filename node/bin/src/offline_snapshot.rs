@@ -1,6 +1,6 @@
 //! `operator storage snapshot`: saves a snapshot from the data directory of a stopped node.
 //!
-//! The checksums are not sealed, so the file is restored with `-force`. Sealing would need a login to the HSM, whose PIN guard is in the data directory, which must not change; and it would vouch for files that anyone with access to the disk could have altered.
+//! The checksums are not sealed (encrypted by the seal, which authenticates a snapshot), so the file must be restored with `-force`. Sealing would need a login to the HSM, whose PIN guard is in the data directory, which must not change; and it would vouch for files that anyone with access to the disk could have altered.
 
 use std::{
     io::{self, Write as _},
@@ -51,6 +51,7 @@ enum OfflineSnapshotError {
     Commit(String),
 }
 
+/// Damage to the Raft log. The snapshot would have the data only up to `index`.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the Raft log is incomplete ({damage}), so acknowledged writes after index {index} may be missing"

@@ -62,6 +62,7 @@ pub(crate) struct ServerCommand {
     dev: dev::DevFlags,
 }
 
+// The flags for the log file. Each overrides the configuration's setting of the same name.
 /// They override the settings of the same names.
 #[derive(Args)]
 struct LogFileFlags {

@@ -80,6 +80,7 @@ async fn reload_seals(shared: &SharedNodeState) -> Result<(), ReloadError> {
         .map(|new| new.name.as_str())
         .collect();
     let mut seals = build_seals(&after, &shared.config);
+    // A new or changed HSM always gets a helper process. In this process its library may already be logged in, and would accept any PIN.
     for named in &mut seals {
         if let hsm::Seal::Hsm(hsm) = &mut named.seal {
             hsm.helper.get_or_insert_with(|| {

@@ -1,6 +1,6 @@
 //! The process: its runtime, listeners and signals.
 //!
-//! Startup order: harden the process, read the configuration, open the client port (so that health checks get a response from the start), connect the HSM, then proceed according to the data directory (see [`lifecycle`]). Shutdown order: transfer leadership, drain clients, stop Raft, close the HSM.
+//! Startup order, after the caller has read the configuration: harden the process, start connecting to the HSM in the background, open the client port (so that health checks get a response from the start), then proceed according to the data directory (see [`lifecycle`]). Shutdown order: transfer leadership, drain clients, stop Raft, close the HSM.
 
 use std::{
     io,
@@ -50,7 +50,7 @@ use crate::{
 
 /// The minimum number of threads for requests and Raft: one may block on the disk while the other serves requests (the log is written on its own thread). More threads than cores cost time: with three on two cores, a request takes 5% longer.
 const MIN_WORKERS: usize = 2;
-/// How long an idle blocking thread lives. These threads take turns at the watchdog's disk poll, every 200 ms, so as many survive as there are polls in this period, each with its stack and allocator caches. At least one must survive: work fails if there is no thread and none can be started.
+/// How long an idle blocking thread lives. These threads take turns at Raft's check of the disk, every 200 ms, so as many survive as there are checks in this period, each with its stack and allocator caches. At least one must survive: work fails if there is no thread and none can be started.
 const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(500);
 /// How long requests in flight may take to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
@@ -158,7 +158,7 @@ async fn serve(
         }
     };
 
-    // Clients are disconnected first. If this node was the leader, a new one has been elected by now.
+    // Clients are disconnected first. After a requested stop, leadership has been transferred by now if that was possible.
     stop_listeners.cancel();
     let drained = tokio::time::timeout(drain_timeout, async {
         while listener_tasks.join_next().await.is_some() {}

@@ -132,13 +132,13 @@ pub(crate) struct SharedNodeState {
     pub(crate) lifecycle_requests: mpsc::Sender<LifecycleRequest>,
     /// The unseal keys that operators have provided so far.
     pub(crate) unseal_attempt: SharedUnsealAttempt,
-    /// Allows only one restore at a time, in any phase.
+    /// Allows only one restore and one verification at a time, in any phase.
     pub(crate) restorer: Arc<RestoreCoordinator>,
     /// Identifies this node's attempt to initialize a cluster, while it runs and after it has succeeded.
     pub(crate) init_attempt_id: ArcSwapOption<String>,
     /// Whether this process has joined a cluster, as opposed to having started as a member.
     pub(crate) has_joined: AtomicBool,
-    /// A stop was requested: the node still serves, but clients should send no new requests.
+    /// Set after a stop was requested, if the cluster has other voters: the node still serves, but fails its health check, so that clients go elsewhere.
     pub(crate) shutting_down: AtomicBool,
     /// Cancelled when a stop is requested or the node cannot continue.
     pub(crate) stop: CancellationToken,
@@ -167,7 +167,7 @@ impl SharedNodeState {
         }
     }
 
-    /// Returns the part of this state that features use.
+    /// Returns the configuration and the seals, which is all that most modules need of this state.
     pub(crate) fn host(&self) -> HostHandle {
         HostHandle {
             config: Arc::clone(&self.config),
@@ -176,7 +176,7 @@ impl SharedNodeState {
         }
     }
 
-    /// Returns a prover for a snapshot from which a new cluster will be created.
+    /// Returns the handles with which this node proves that it can decrypt a snapshot from which it will create a cluster.
     pub(crate) fn prover(&self) -> KeyProver {
         KeyProver {
             host: Arc::new(self.host()),
@@ -287,7 +287,7 @@ impl SharedNodeState {
         }
     }
 
-    /// Why the seal key of this unsealed node has failed its proof; `None` if it has not.
+    /// The reason if this unsealed node's seal responds, but does not decrypt with the cluster's key (a *failed proof*).
     pub(crate) fn proof_failure(&self) -> Option<String> {
         self.unsealed()?.key_store.proof_failure()
     }
@@ -411,7 +411,7 @@ pub(crate) async fn create_cluster_from_snapshot(
             send_restore_request(shared, candidate, permit.id, options).await
         }
         ReceivedUpload::NeedsUnsealKeys(base) => {
-            // A verify-only restore makes the node prompt for the unseal keys.
+            // A verify-only restore fails, and makes the node accept the unseal keys.
             let options = RestoreOptions {
                 verify_only: true,
                 ..options

@@ -1,4 +1,4 @@
-//! An unsealed node: its handles, and the state of each feature. Features do not depend on this type.
+//! An unsealed node: its handles, and the state of each of its subsystems (backup, restore, rotation, DR replication, tasks). The subsystems do not depend on this type.
 
 use std::sync::Arc;
 
@@ -50,12 +50,12 @@ pub(crate) struct UnsealedNode {
     pub(crate) usage_counts: Arc<LeaderUsageCounts>,
     pub(crate) readiness: Arc<Readiness>,
     pub(crate) join_gate: JoinGate,
-    /// Cancelled to seal this node until its next start.
+    /// Cancelled to seal this node. It then waits for unseal keys or, with auto-unseal, for a restart.
     pub(crate) seal_token: CancellationToken,
 }
 
 impl UnsealedNode {
-    /// Gives each feature the handles that it uses. Starts no task.
+    /// Gives each subsystem the handles that it uses. Starts no task.
     pub(crate) fn new(
         host: &Arc<HostHandle>,
         cluster: NodeClusterHandle,

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A running server is not disturbed: none of its ports is bound, none of its files is locked or written, and its HSM is not used.
-//! - Only the PIN guard is written, by the same login that the server would perform at startup ([`seal`]).
+//! - The only file that is written is the PIN guard, by the same HSM login that the server would perform at startup ([`seal`]).
 
 mod listeners;
 mod peers;

@@ -1,7 +1,7 @@
 //! Checks that each seal is reachable and decrypts this node's keys.
 //!
 //! Invariants
-//! - A PIN is tried only under the server's own PIN guard. So a PIN that the server would not try is not tried, and one that is rejected here is not tried again by the server.
+//! - A PIN is tried only under the server's own PIN guard. So this command does not try a PIN that the server would refuse to try, and the server does not retry a PIN that the HSM rejects here.
 //! - No login is attempted while a server may be running, or if the server could not read the guard afterwards.
 //! - No key is generated in an HSM.
 
@@ -148,7 +148,7 @@ async fn check_stopped(config: &ServerConfig, report: &mut DiagnoseReport) {
     }
 }
 
-/// Returns the outcome to report instead if the seal must not be tried.
+/// If the seal must not be tried, returns the outcome to report in place of a test.
 fn skip_reason(
     config: &ServerConfig,
     seal_config: &NamedSealSettings,
@@ -197,12 +197,13 @@ async fn check_seal(
     hsm.shutdown().await;
     match result.unwrap_or(Err(HsmError::Timeout)) {
         Ok(outcome) => outcome,
-        // The cluster is migrating from unseal keys.
+        // The data is protected by unseal keys, which this command does not have: the cluster is migrating from a Shamir seal.
         Err(error @ HsmError::Locked) => (CheckStatus::Warn, format_chain(&error)),
         Err(error) => (CheckStatus::Fail, format_chain(&error)),
     }
 }
 
+/// Waits for the seal to connect, and has it decrypt the keys in `bundle`. Without a bundle, tests the seal without creating a key.
 async fn exercise_seal(
     hsm: &Hsm,
     seal: &SealSettings,

@@ -14,7 +14,7 @@ use strongroom_raft::{RaftIdentity, free_bytes_above_reserve};
 use super::{CheckStatus, DiagnoseReport};
 
 const CHECK_NAME: &str = "Storage";
-/// Less free space than this above the reserve causes a warning.
+/// Less free space than this, beyond the configured `disk_reserve`, causes a warning.
 const LOW_SPACE_BYTES: u64 = 1 << 30;
 
 pub(super) fn check(config: &ServerConfig, report: &mut DiagnoseReport) {
@@ -93,6 +93,7 @@ pub(super) fn is_locked(config: &ServerConfig) -> bool {
         .any(|line| line.contains("FLOCK") && line.contains(&inode))
 }
 
+/// Returns `dir` or, if that does not exist, its closest ancestor that does.
 fn nearest_existing(dir: &Path) -> PathBuf {
     let is_missing = |path: &Path| {
         fs::metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)

@@ -41,7 +41,7 @@ pub(crate) enum ConvertError {
     RecoveryKey(#[source] HsmError),
     #[error("`{path}`")]
     File { path: PathBuf, source: io::Error },
-    /// A step has failed whose own error says all that the operator needs.
+    /// An error of another component, whose own message is enough for the operator.
     #[error(transparent)]
     Step(Box<dyn std::error::Error + Send + Sync>),
 }

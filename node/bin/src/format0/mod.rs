@@ -1,9 +1,9 @@
-//! Converts a data directory or a snapshot file of format 0, offline: `strongroom operator convert`.
+//! Converts a data directory or a snapshot file of format 0, offline: `strongroom operator convert`. Format 0 is the storage format of early builds, which kept the Raft log in RocksDB.
 //!
-//! Steps: (1) the source is opened and checked, (2) the HSM decrypts its keys, (3) every row is decrypted once and the few changes are computed, (4) the rows are written as a snapshot of feature level 1, (5) for a directory, that snapshot is restored as a single-node cluster.
+//! Steps: (1) the source is opened and checked, (2) the HSM decrypts its keys, (3) every value is decrypted once, and the few puts and deletes that convert the data are computed, (4) the key-value pairs are written as a snapshot of feature level 1, (5) for a directory, that snapshot is restored as a single-node cluster.
 //!
 //! Invariants
-//! - The source is only read, and only ciphertext is written.
+//! - The source is only read, and no decrypted value is written.
 //! - The target is created atomically, by one rename.
 //! - A converted directory keeps the cluster ID and gets a new CA, so nodes with the old data cannot connect to it.
 
@@ -33,7 +33,7 @@ pub(crate) struct ConvertOptions<'a> {
     /// One snapshot file, or data directories of one cluster.
     pub(crate) from: &'a [PathBuf],
     pub(crate) to: &'a Path,
-    /// Accept directories that are not those of a quorum.
+    /// Accept directories that do not include those of a majority of the voters.
     pub(crate) allow_data_loss: bool,
 }
 

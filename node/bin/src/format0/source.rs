@@ -1,4 +1,4 @@
-//! The rows to convert: those of stopped nodes' data directories, or of a snapshot file.
+//! The key-value pairs to convert: those of stopped nodes' data directories, or of a snapshot file.
 
 use std::{
     fs::File,
@@ -17,6 +17,7 @@ pub(super) enum ConvertSource {
     Snapshot {
         path: PathBuf,
         file: File,
+        /// The file's metadata and checksums, from a first complete read.
         verified: Box<Whole>,
     },
 }
@@ -43,7 +44,7 @@ impl ConvertSource {
         }
     }
 
-    /// The file or directory that the rows come from.
+    /// The file or directory that the data comes from.
     pub(super) fn path(&self) -> &Path {
         match self {
             Self::Directories(cluster) => cluster.source().0,
@@ -51,7 +52,7 @@ impl ConvertSource {
         }
     }
 
-    /// Metadata for a snapshot of these rows. For directories, only what a restore needs.
+    /// Metadata for a snapshot of this data. For directories, only what a restore needs: the count of written values, from which the use of the barrier key is computed.
     pub(super) fn meta(&self) -> Meta {
         match self {
             Self::Directories(cluster) => Meta {
@@ -65,7 +66,7 @@ impl ConvertSource {
         }
     }
 
-    /// Visits every row in key order. Blocks.
+    /// Visits every key-value pair in key order. Blocks.
     pub(super) fn for_each_row(&self, visit: &mut PutRow<'_>) -> io::Result<()> {
         let (mut file, first_read) = match self {
             Self::Directories(cluster) => return cluster.for_each_row(visit),

@@ -21,10 +21,10 @@ use strongroom_core::VERSION;
 use url::{Host, Url};
 
 const IMPORT_PATH: &str = "sys/import";
-/// The maximum number of attempts for one request. Every request is safe to retry.
+/// The maximum number of attempts for one request. A repeated request has no further effect.
 const MAX_ATTEMPTS: u32 = 30;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The maximum number of requests for one discard, each of which deletes data for a few seconds.
+/// The maximum number of requests to discard an import, that is, to delete its data. Each request deletes for a few seconds.
 const MAX_DISCARD_REQUESTS: usize = 10_000;
 /// The exit code after a second Ctrl-C.
 const EXIT_CODE_INTERRUPTED: i32 = 130;
@@ -32,11 +32,15 @@ const EXIT_CODE_INTERRUPTED: i32 = 130;
 /// The response of the `sys/import` endpoints.
 #[derive(Deserialize, Serialize)]
 pub(super) struct ClusterImportStatus {
+    /// `none`, `loading` (batches are being sent), `loaded` (complete, but not activated) or `active`.
     pub(super) state: String,
+    /// Whether the server is still deleting an import's data. Repeating the request continues that.
     pub(super) discarding: bool,
     pub(super) id: String,
+    /// The source of the snapshot: Vault or OpenBao.
     pub(super) product: String,
     pub(super) product_version: String,
+    /// The digest of the snapshot file.
     pub(super) sha256: String,
     pub(super) begin_time: Option<String>,
     pub(super) finish_time: Option<String>,
@@ -44,8 +48,11 @@ pub(super) struct ClusterImportStatus {
     pub(super) batches: u64,
     pub(super) items: u64,
     pub(super) warnings: Vec<String>,
+    /// Whether requests are not audited, because none of the source's audit devices could be enabled and the cluster has no other.
     pub(super) unaudited: bool,
+    /// In the state `none`, what must be deleted from the cluster before an import can start.
     pub(super) contents: Vec<String>,
+    /// The server's version, which must be this program's.
     pub(super) version: String,
 }
 
@@ -165,7 +172,7 @@ impl ImportClient {
         self.call(&action, &body, "Error finishing the import")
     }
 
-    /// Activates the import `id`, or the loaded one if that is empty.
+    /// Activates the import `id`, or the loaded one if `id` is empty. From then on the cluster revokes leases and rotates credentials.
     pub(super) fn activate(&mut self, id: &str) -> Result<ClusterImportStatus, CliError> {
         let before = self.status()?;
         let import_id = if id.is_empty() {
@@ -186,13 +193,14 @@ impl ImportClient {
         })
     }
 
+    /// Deletes an import that is not activated, and everything written since.
     pub(super) fn discard(&mut self) -> Result<ClusterImportStatus, CliError> {
         // Fail without retries if the server is unreachable.
         self.status()?;
         self.call_until_discarded("discard", &json!({}), "Error discarding the import")
     }
 
-    /// Repeats a request for as long as the server is discarding.
+    /// Repeats a request for as long as the server reports that it is still deleting an earlier import.
     fn call_until_discarded(
         &mut self,
         action: &str,

@@ -11,11 +11,12 @@ use strongroom_import::{
 
 use super::conversion_error;
 
-/// The size of the largest Raft entry, minus the maximum overhead of encryption and the rest of a command.
+/// The largest path and value that can be imported: the size of the largest possible Raft entry, minus the maximum overhead of encryption and the rest of a command.
 const MAX_ROW_BYTES: usize = (4 << 20) - (4 << 10);
 const TOO_LARGE_REASON: &str = "the record may exceed 4 MiB with encryption, which stops an \
     import; delete or split it on the source";
 
+/// Drops the converted items, after checking their size.
 struct DryRunSink<'a, 'p> {
     /// Paths by UUID.
     mount_paths: HashMap<String, String>,

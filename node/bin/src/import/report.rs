@@ -1,4 +1,4 @@
-//! Prints the report of an import, and the state of a cluster.
+//! Prints the report of an import, and the state of the import in a cluster.
 
 use serde::Serialize;
 use strongroom_cli::{
@@ -13,7 +13,7 @@ use strongroom_import::{
 
 use super::cluster::ClusterImportStatus;
 
-/// The maximum number of subjects that the text report lists for one reason in one mount.
+/// The maximum number of subjects (the affected paths or names) that the text report lists for one reason in one mount.
 const MAX_LISTED_SUBJECTS: usize = 10;
 const DRY_RUN_STATE: &str = "dry-run";
 

@@ -1,4 +1,4 @@
-//! Verifies an uploaded chain of a continuous backup, and merges it into a snapshot. Needs no key; every function here blocks.
+//! Verifies an uploaded chain of a continuous backup, and merges it into a snapshot. Needs no key: `restore/upload.rs` decrypts the change files. Every function here blocks.
 
 use std::{
     collections::BTreeSet,
@@ -112,17 +112,19 @@ pub(crate) struct Chain {
     pub(crate) base: RestoreCandidate,
     /// The newest seal configuration. Old keys stay listed, so it has the keys of all files.
     pub(crate) seal: SealConfig,
-    /// How the change files are wrapped.
+    /// The seal keys that the change files are wrapped with.
     pub(crate) wrappings: BTreeSet<Wrapping>,
     reader: Reader<BufReader<File>>,
     /// The number of files that [`Chain::next_batch`] has returned.
     files_read: u64,
     disk: Disk,
+    /// The changes applied so far, sorted by key. They are merged with the base at the end.
     overlay: Overlay,
-    /// The point that the overlay has reached.
+    /// The point in time that `overlay` has reached.
     point: RestoredPointInTime,
     time_ms: u64,
     term: u64,
+    /// The cluster's count of written values, from which the use of the barrier key is computed.
     puts: u64,
     /// Whether a change after the requested point was seen.
     is_past_target: bool,
@@ -286,6 +288,7 @@ impl Chain {
         Ok(())
     }
 
+    /// Moves the changes in memory to a temporary file.
     fn spill(&mut self) -> Result<(), SnapshotError> {
         let file = self.disk.create_file(self.overlay.pending_bytes())?;
         self.overlay.spill(file).map_err(spool_error)
@@ -298,7 +301,7 @@ impl Chain {
         // Frees the upload's disk space.
         drop(self.reader);
 
-        // The metadata needs the size and number of the rows, so a first pass counts them.
+        // The metadata needs the size and number of the key-value pairs, so a first pass counts them.
         let overlay = &self.overlay;
         let base = &self.base.file;
         let mut length = Length::empty();
@@ -353,7 +356,7 @@ impl Chain {
     }
 }
 
-/// Calls `put` for each row of `base` with the changes of `overlay` applied.
+/// Calls `put` for each key-value pair of `base` with the changes of `overlay` applied.
 fn merge(overlay: &Overlay, mut base: &File, put: &mut archive::PutRow<'_>) -> io::Result<()> {
     base.rewind()?;
     overlay.apply(

@@ -1,4 +1,6 @@
 //! Prepares an uploaded snapshot for a restore: spools it to disk, verifies it, and decrypts its keys.
+//!
+//! A snapshot holds its checksums twice: in plaintext, which detects damage, and *sealed* (encrypted by the seal), which authenticates it.
 
 use std::{
     collections::HashMap,
@@ -41,13 +43,16 @@ const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes of an upload between two checks of the free disk space.
 const SPACE_CHECK_INTERVAL_BYTES: u64 = 4 << 20;
 
-/// A verified snapshot, with the keys and metadata that a restore needs before it stages the rows.
+/// A snapshot whose plaintext checksums match, with the keys and metadata that a restore needs. It is not authenticated until [`RestoreCandidate::check_sealed_checksums`] has passed.
 pub struct RestoreCandidate {
     /// The snapshot. A spooled upload is unlinked, so it disappears when the process exits.
     pub file: File,
+    /// The file's metadata and checksums, and the count and checksum of its key-value pairs.
     pub verified: Whole,
+    /// The seal configuration, and the wrapped root key, recovery key and keyring, by name.
     pub(super) core_rows: HashMap<&'static str, Bytes>,
     pub bundle: SealBundle,
+    /// The seal keys that the snapshot's values are wrapped with.
     pub(crate) required_keys: SnapshotNeeds,
     /// Set if it was merged from a backup chain.
     pub(crate) point_in_time: Option<RestoredPointInTime>,
@@ -71,7 +76,7 @@ pub(crate) async fn receive_upload(
 }
 
 impl RestoreCandidate {
-    /// Verifies the checksums of `file`, and collects its core rows and the keys that it needs. Blocks.
+    /// Verifies the plaintext checksums of `file`, and collects its core parameters and the seal keys that it needs. Blocks.
     pub fn verify(mut file: File) -> Result<Self, SnapshotError> {
         file.rewind().map_err(spool_error)?;
         let core_names: HashMap<Vec<u8>, &'static str> =
@@ -115,12 +120,12 @@ impl RestoreCandidate {
         })
     }
 
-    /// Returns each way in which the snapshot's rows are wrapped.
+    /// Returns each combination of seal keys that one of the snapshot's values is wrapped with.
     pub(crate) fn wrappings(&self) -> Vec<Wrapping> {
         self.required_keys.needs.wrappings()
     }
 
-    /// Returns how the snapshot's root key, recovery key and keyring are wrapped.
+    /// Like [`RestoreCandidate::wrappings`], but only for the root key, the recovery key and the keyring.
     pub(crate) fn core_wrappings(&self) -> Vec<Wrapping> {
         let rows = self.core_rows.values();
         rows.filter_map(|stored| Wrapping::from_stored(stored))
@@ -138,7 +143,7 @@ impl RestoreCandidate {
         )
     }
 
-    /// Rejects a snapshot of format 0, which can be recognized only with its keys.
+    /// Rejects a snapshot of format 0 (see [`super::format0`]), which can be recognized only with its keys.
     pub async fn check_format(&self, hsm: &Hsm) -> Result<(), SnapshotError> {
         let keyring = self.bundle.open(hsm).await.map_err(keyring_error)?;
         super::format0::reject_format0(&self.file, &self.verified.meta, keyring).await
@@ -147,7 +152,7 @@ impl RestoreCandidate {
     /// Checks that the HSM, with its current keys, decrypts the sealed checksums, and that they match the snapshot.
     pub async fn check_seal(&self, hsm: &Hsm) -> Result<(), SnapshotError> {
         if self.point_in_time.is_some() {
-            // This node merged it from a base that passed this check, and from authenticated change files.
+            // This node merged it from a base that passed this check and from authenticated change files, unless the restore is forced.
             return Ok(());
         }
 
@@ -172,7 +177,7 @@ impl RestoreCandidate {
         }
     }
 
-    /// Returns the wrapped keyring for the restored state: the snapshot's keyring with the CA of `cluster_keyring`.
+    /// Returns the wrapped keyring for the restored state: the snapshot's keyring with the CAs and the DR replication state of `cluster_keyring`.
     pub(crate) async fn wrap_keyring(
         &self,
         hsm: &Hsm,
@@ -185,14 +190,14 @@ impl RestoreCandidate {
             .map_err(keyring_error)?;
         let mut merged = keyring.with_ca_of(cluster_keyring);
         if self.bundle.config.level() < strongroom_kit::Feature::Replication.level() {
-            // At this level, the keyring can hold at most a key for an activation of replication that has not happened.
+            // The snapshot's feature level has no DR replication, so the restored keyring must have no replication state. Replication is disabled, so at most the private key for a future activation is dropped.
             merged.set_replication(zeroize::Zeroizing::default());
         }
 
         let encrypted = merged
             .encrypt(&root_key)
             .map_err(|error| unavailable(format_chain(&error)))?;
-        // A backup is needed most when a seal is lost, so any seal will do. The leader adds the missing wrappings when it can.
+        // A backup is needed most when a seal is lost, so one available seal is enough. The leader wraps the keyring with the others when they are available.
         hsm.wrap_core_by_any(KEYRING, &encrypted)
             .await
             .map_err(|error| keyring_error(error.into()))

@@ -1,4 +1,4 @@
-//! Recognizes a snapshot file of format 0. Its layout and metadata are those of format 1, so only its encrypted names distinguish it.
+//! Recognizes a snapshot file of format 0, the storage format of early builds. The file's layout and metadata are those of format 1, so only its encrypted names distinguish it.
 
 use std::{
     fs::File,
@@ -16,7 +16,7 @@ use crate::keys::adapters::BarrierPort;
 /// The version that all builds of format 0 report, as do the first builds of format 1.
 const FORMAT0_SOFTWARE_VERSION: &str = "0.1.0";
 
-/// Whether the snapshot in `file` has format 0. `barrier` has its keys. Blocks.
+/// Whether the snapshot in `file` has format 0: it has none of the names that only later formats store. `barrier` has its keys. Blocks.
 pub fn is_format0(
     mut file: &File,
     meta: &Meta,

@@ -1,6 +1,6 @@
 //! Initialization: turns an empty data directory into a single-node cluster with its keys.
 //!
-//! Steps, each of which is safe to interrupt: (1) the identity is written to disk, (2) Raft is bootstrapped as a single voter without a network, (3) the intent to use an HSM key is committed, (4) the key is generated or adopted, and proven by a canary, (5) *one* command commits the seal configuration, the wrapped keys and the first entries together.
+//! Steps, each of which is safe to interrupt: (1) the identity is written to disk, (2) Raft is bootstrapped as a single voter without a network, (3) the *intent*, a record of which HSM key will be used, is committed, (4) that key is generated, or found if it exists, and tested by encrypting and decrypting the canary, (5) *one* command commits the seal configuration, the wrapped keys and the first entries together.
 //!
 //! Invariants
 //! - Before step 5 the node is not initialized, and a later init continues from the recorded intent, so no second HSM key is generated.
@@ -124,7 +124,7 @@ pub(crate) async fn await_entropy(config: &ServerConfig, hsm: &Hsm) -> Result<()
     })
 }
 
-/// A bootstrapped but not initialized single node.
+/// A single-node Raft without a network, in which an init or a restore creates a cluster.
 pub struct BootstrapNode {
     raft: Raft,
     pub identity: RaftIdentity,
@@ -214,7 +214,7 @@ impl BootstrapNode {
         self.raft.shutdown().await;
     }
 
-    /// Replaces steps 3 to 5: takes the keys and data from a snapshot, and generates a CA for this new cluster.
+    /// Replaces steps 3 to 5: takes the keys and data from a snapshot, and generates a CA for this new cluster. `id` identifies the restore in the log.
     pub async fn restore(
         &self,
         hsm: &Hsm,

@@ -1,13 +1,14 @@
-//! Joining a cluster: the joiner proves that its HSM holds the cluster's key, and gets a Raft ID and the seal bundle.
+//! Joining a cluster: the joiner proves that its seal holds the cluster's key, and gets a Raft ID and the seal bundle.
 //!
-//! The exchange has two requests to the API port of any node (a follower or a load balancer forwards them to the leader):
+//! The exchange has two requests, named as in Vault, to the API port of any node (a follower forwards them to the leader):
 //! 1. challenge: the leader returns a secret that its HSM has encrypted;
-//! 2. answer: the joiner sends an HMAC under that secret over all its claims about itself. Only then is anything allocated. The leader's grant is authenticated in the same way.
+//! 2. answer: the joiner sends an HMAC under that secret over all its claims about itself. Only then does the leader assign a Raft ID. Its response, the *grant*, has that ID and the seal bundle, and is authenticated in the same way.
 //!
 //! Invariants
-//! - Nothing changes on either side before the proof is verified; a node whose HSM holds another key is rejected.
+//! - The cluster's state does not change before the leader has verified the answer; a node whose HSM holds another key is rejected.
+//! - The joiner stores nothing of the cluster before it has verified the grant. Before that it only removes the remains of an interrupted init.
 //! - The joiner commits by writing `node.json` last; everything before that can be repeated.
-//! - `join_gate.rs` decides which nodes may join.
+//! - `join_gate.rs` issues the challenges and verifies the answers.
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
@@ -192,7 +193,7 @@ pub(crate) struct DecryptedChallenge {
     secret: SecretBytes,
 }
 
-/// Step 1 on the joiner: fetches a challenge from `target` and decrypts it with the HSM. Changes nothing, and may be cancelled at any time.
+/// Step 1 on the joiner: fetches a challenge from `target` and decrypts it with the HSM. Stores nothing of the cluster, and may be cancelled at any time.
 pub(crate) async fn fetch_challenge(
     config: &ServerConfig,
     hsm: &Hsm,
@@ -262,7 +263,7 @@ pub(crate) async fn complete_join(
     } = challenge;
     let failed = |error: &dyn std::error::Error| JoinError::Failed(format_chain(error));
 
-    // Do this before the leader assigns an ID: the remains of an init would reject the new identity afterwards.
+    // Do this before the leader assigns an ID: stores that an interrupted init has left belong to another identity, and would not open afterwards.
     discard_incomplete_init(dir).map_err(|e| failed(&e))?;
     let grant: JoinGrant = put_bootstrap_step(&target, "answer", &answer).await?;
     if !join_gate::is_grant_authentic(&secret, &answer.answer, &grant) {

@@ -1,9 +1,9 @@
 //! Authenticates joining nodes: challenges that only the cluster's HSM key decrypts, and the proofs derived from them.
 //!
-//! A challenge is a secret, wrapped by the leader's HSM, and a number. One secret serves all requests within a minute, so unauthenticated clients cause no load on the HSM, however many requests they send, and cannot lock a node out. The joiner's answer is an HMAC under the secret over all its claims about itself; the leader's grant has one over all its fields.
+//! A challenge is a secret, wrapped by the leader's HSM, and a numbered nonce. One secret serves all requests within a minute, so unauthenticated clients cause one HSM call a minute (one a second while the HSM fails), however many requests they send, and cannot lock a node out. The joiner's answer is an HMAC under the secret over all its claims about itself. The leader's response to that, the grant, has an HMAC over all its fields.
 //!
 //! Invariants
-//! - No state is stored for a client that requests a challenge, only for one that has authenticated (the former caused CVE-2024-8185).
+//! - No state is stored for a client that requests a challenge, only for one that has authenticated. Such state caused Vault's CVE-2024-8185.
 //! - A challenge is valid for one join, of the node that it was issued to, at the leader that issued it, in the same term.
 //! - A join invalidates every earlier challenge for that node name, so an answer that is replayed, or that an attacker has delayed, displaces no member.
 
@@ -20,7 +20,7 @@ use strongroom_seal::{
     config::SealConfig, constant_time_eq, hmac_sha256, hsm::Hsm, secret::SecretBytes,
 };
 
-/// Context of the HSM-wrapped secret; also keeps it from being mistaken for any stored value.
+/// The path that the wrapped secret is bound to. Nothing is stored there, so a challenge cannot be mistaken for a stored value.
 pub(crate) const CHALLENGE_PATH: &str = "core/join-challenge";
 /// How long new challenges use the same secret.
 const SECRET_ISSUE_PERIOD: Duration = Duration::from_secs(60);

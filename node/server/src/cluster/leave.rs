@@ -2,8 +2,8 @@
 //!
 //! Invariants
 //! - A node leaves only if the others keep a quorum; if not, it stops as a member.
-//! - The marker file is written after the cluster has removed the node, and deleted after the old data is archived. After a crash in between, archiving resumes where it stopped.
-//! - Nothing is deleted: old data is renamed to `removed-<time>` in the data directory.
+//! - The marker file `left` is written after the cluster has removed the node, and deleted after the old data is archived. After a crash during archiving, the next start archives the remaining files in another folder.
+//! - No data is deleted: it is moved to the folder `removed-<time>` in the data directory.
 
 use std::{
     io,
@@ -18,7 +18,7 @@ use crate::process::files;
 
 /// Records that the cluster has removed this node.
 const LEFT_MARKER_FILE: &str = "left";
-/// The files and directories of a membership. The identity is moved last: without it, the rest belongs to no node.
+/// The files and directories that belong to one cluster membership. The identity, `node.json`, is moved last: without it, the rest belongs to no node.
 const MEMBERSHIP_FILES: [&str; 7] = [
     "raft",
     "state",
@@ -66,7 +66,7 @@ pub(crate) fn has_left(dir: &Path) -> io::Result<bool> {
     dir.join(LEFT_MARKER_FILE).try_exists()
 }
 
-/// Moves the data of a former membership aside, so that the node can join again.
+/// Moves the data of a former membership to a new folder, so that the node can join again.
 pub(crate) fn archive_old_data(dir: &Path) -> io::Result<()> {
     let archive_dir = dir.join(format!("removed-{}", clock::now_ms()));
     std::fs::create_dir(&archive_dir)?;

@@ -1,4 +1,4 @@
-//! Replicates a snapshot through the Raft log in chunks, and commits it. One restore runs at a time.
+//! Stages a snapshot, and commits it. Staging replicates its key-value pairs (`rows` in the snapshot format) through the Raft log in chunks, without making them visible. One command then replaces the data with them.
 
 use std::{
     fs::File,
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::keys::{bundle::KEYRING, snapshot_keys::SnapshotUnsealKeys};
 
-/// The approximate size of the rows in one log entry.
+/// The approximate size of the key-value pairs in one log entry.
 const CHUNK_BYTES: usize = 512 << 10;
 const READ_AHEAD_CHUNKS: usize = 2;
 /// The limit for committing one step of a restore, including retries.
@@ -30,18 +30,19 @@ pub(crate) const RESTORE_STEP_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const RESTORE_RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(crate) type RestoreId = [u8; 16];
 
-/// Tracks the restore and the verification that this node is running, at most one of each.
+/// Tracks the restore and the verification (`snapshot-verify`) that this node is running, at most one of each.
 #[derive(Default)]
 pub(crate) struct RestoreCoordinator {
     current_restore: Mutex<Option<RestoreId>>,
-    /// Separate from `current_restore`, so that a restore drill never blocks a restore.
+    /// Separate from `current_restore`, so that a verification does not make a restore fail.
     current_verification: Mutex<Option<RestoreId>>,
     /// Held while this node proves that it can decrypt a snapshot's keys.
     pub(crate) proof_lock: tokio::sync::Mutex<()>,
+    /// The unseal keys that operators are providing for a snapshot.
     pub(crate) unseal_keys: SnapshotUnsealKeys,
 }
 
-/// The two operations of which one each may run at a time.
+/// The two kinds of operation. One of each may run at a time.
 #[derive(Clone, Copy)]
 pub(crate) enum RestoreKind {
     Restore,
@@ -63,7 +64,7 @@ impl RestoreKind {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StepOutcome {
     Applied,
-    /// One of the step's conditions does not hold, so it has changed nothing. The rows stay staged.
+    /// One of the step's conditions does not hold, so it has changed nothing. The data stays staged.
     ConditionFailed,
 }
 
@@ -116,7 +117,7 @@ impl Drop for RestorePermit {
     }
 }
 
-/// Stages the rows and commits them as the data of a new cluster.
+/// Stages the snapshot and commits it as the data of a new cluster. `keyring` is wrapped, and replaces the snapshot's.
 pub(crate) async fn stage_and_commit(
     raft: &Raft,
     id: RestoreId,
@@ -133,7 +134,7 @@ pub(crate) async fn stage_and_commit(
     run_or_abort(raft, id, steps).await
 }
 
-/// Runs the `steps` of restore `id`. After a failure, the staged rows are removed, by this node or else by the next leader.
+/// Runs the `steps` of restore `id`. After a failure, the staged data is removed, by this node or else by the next leader. Succeeds if the commit turns out to have been applied.
 pub(crate) async fn run_or_abort(
     raft: &Raft,
     id: RestoreId,
@@ -153,7 +154,7 @@ pub(crate) async fn run_or_abort(
     }
 }
 
-/// Replicates all rows through the log. They stay invisible until the commit.
+/// Replicates all key-value pairs through the log. They stay invisible until the commit.
 pub(crate) async fn stage(
     raft: &Raft,
     id: RestoreId,
@@ -167,7 +168,7 @@ pub(crate) async fn stage(
     Ok(())
 }
 
-/// Replaces the data with the staged rows, if `conditions` hold for the current data. `may_commit` is called right before each attempt.
+/// Replaces the data with the staged data, if `conditions` hold for the current data. `keyring` is wrapped, and replaces the snapshot's. `may_commit` is called right before each attempt.
 pub(crate) async fn commit_staged(
     raft: &Raft,
     id: RestoreId,
@@ -246,7 +247,7 @@ fn read_chunks(mut file: File, chunks: &mpsc::Sender<RowChunk>) -> Result<Whole,
     Ok(verified)
 }
 
-/// Commits one step of a restore, with its conditions among `extra_ops`. Only a commit step can fail with `Unknown`, because no other step has a visible effect.
+/// Commits one step of a restore, with its conditions among `extra_ops`. Only a commit step can fail with `Unknown` (its outcome is unknown), because no other step has a visible effect.
 pub(crate) async fn propose_step(
     raft: &Raft,
     step: RestoreStep,
@@ -266,6 +267,7 @@ pub(crate) async fn propose_step(
         may_propose()?;
         match raft.propose(command.clone(), deadline).await {
             Ok(applied) if applied.is_applied() => return Ok(StepOutcome::Applied),
+            // Operation 0 is the step itself, so a later one is one of the caller's conditions.
             Ok(applied) if matches!(applied.outcome, ApplyOutcome::CheckFailed { op: 1.. }) => {
                 return Ok(StepOutcome::ConditionFailed);
             }

@@ -14,8 +14,9 @@ pub(crate) struct NodeClusterHandle {
     pub(crate) raft_id: u64,
     /// The cluster ID.
     pub(crate) id: [u8; 16],
+    /// The cluster's name.
     pub(crate) name: String,
     pub(crate) forwarder: Arc<Forwarder>,
-    /// Held for reading while a node is admitted, and for writing while the feature level is raised or a restore is committed.
+    /// Held for reading while a joining node is admitted. Held for writing while the members are checked for a higher feature level, while that level is committed, and while a restore is committed.
     pub(crate) admission_lock: RwLock<()>,
 }

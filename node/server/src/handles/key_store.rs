@@ -15,11 +15,11 @@ pub(crate) struct KeyStore {
     pub(crate) hsm: Hsm,
     /// The keys in use, wrapped.
     pub(crate) bundle: ArcSwap<SealBundle>,
-    /// This node's certificate and the CAs that it trusts. They follow the keyring.
+    /// This node's certificate for the cluster port, and the CAs that it trusts. They follow the keyring.
     pub(crate) identity: Arc<NodeTlsIdentity>,
     /// Held while the HSM decrypts keys, or while they are replaced.
     pub(crate) update_lock: Mutex<()>,
-    /// Set if newer keys than those in use exist and cannot be decrypted. Other nodes should then serve the reads.
+    /// Set while the state may have newer keys than those in use, and this node cannot read or decrypt them. Other nodes should then serve the reads.
     pub(crate) are_stale: AtomicBool,
 }
 
@@ -29,7 +29,7 @@ impl KeyStore {
         self.hsm.health_for(Some(&self.bundle.load().config))
     }
 
-    /// Returns the reason if the seal key has failed its proof.
+    /// Returns the reason if the seal key has failed its proof: the seal responds, but does not decrypt with the cluster's key.
     pub(crate) fn proof_failure(&self) -> Option<String> {
         self.hsm.failed_proof(&self.bundle.load().config)
     }

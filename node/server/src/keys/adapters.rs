@@ -43,11 +43,11 @@ static DELETE_TIMER: Timer = Timer::new(
     "Time to commit a transaction, once for each value deleted, in milliseconds",
 );
 
-/// Implements [`Store`] on the Raft node. It works until a restore replaces the data that its core's keys belong to.
+/// Implements [`Store`] on the Raft node. It serves one core: once a restore has replaced that core's data, its reads and commits fail with `Superseded`.
 pub(crate) struct StorePort {
     raft: Raft,
     state: Arc<strongroom_raft::RaftState>,
-    /// See [`strongroom_raft::RaftState::restores`].
+    /// The restore count of the data that this store serves. See [`strongroom_raft::RaftState::restores`].
     restores: u64,
     encryption_counter: Arc<EncryptionCounter>,
 }
@@ -66,12 +66,13 @@ impl StorePort {
         }
     }
 
-    /// Replicates `batch` with `propose`. The command also reports this node's encryptions for commands that were never applied.
+    /// Replicates `batch` with `propose`. In `lost_puts`, the command also reports the values that this node encrypted for commands that were never applied.
     async fn propose(
         &self,
         batch: StoredBatch,
         propose: impl AsyncFnOnce(Command) -> Result<Applied, ProposeError>,
     ) -> Result<Committed, StoreError> {
+        // `answer` is the encrypted response that is stored for retries of the request.
         let values = batch.puts.len() + usize::from(!batch.answer.is_empty());
         let puts = batch.puts.len();
         let deletes = batch.deletes.len();
@@ -89,6 +90,7 @@ impl StorePort {
         DELETE_TIMER.record(elapsed, deletes);
 
         let committed = to_committed(applied.map_err(propose_error)?);
+        // `first` is set if the request ID had already been applied, so that this command wrote nothing.
         if matches!(committed, Ok(Committed { first: None, .. })) {
             in_flight.mark_applied();
         } else {
@@ -98,6 +100,7 @@ impl StorePort {
     }
 }
 
+/// Implements [`KeyWatch`] on Raft's watch of a key prefix.
 struct WatchPort(strongroom_raft::PrefixWatch);
 
 impl KeyWatch for WatchPort {
@@ -239,6 +242,7 @@ impl Store for StorePort {
     }
 }
 
+/// Converts the outcome of a command. `first` is the stored response of the original request, if the command was a retry.
 pub(crate) fn to_committed(applied: Applied) -> Result<Committed, StoreError> {
     match applied.outcome {
         ApplyOutcome::Applied => Ok(Committed {
@@ -252,7 +256,7 @@ pub(crate) fn to_committed(applied: Applied) -> Result<Committed, StoreError> {
     }
 }
 
-/// Converts a batch to a Raft command with a restore count of 0, as for data that was never restored.
+/// Converts a batch to a Raft command: checks, then puts, then deletes. Its restore count is 0, as for data that was never restored.
 pub(crate) fn to_command(batch: StoredBatch) -> Command {
     let checks = batch.checks.into_iter().map(|(key, expect)| Op::Check {
         key: key.into(),
@@ -336,7 +340,7 @@ impl BarrierPort {
         }
     }
 
-    /// The count from which the use of the active key is computed. It is 0 on a DR secondary, whose log counts what its primary has encrypted, and more.
+    /// The cluster's count of encrypted values, from which the use of the active key is computed. It is 0 on a DR secondary, whose own count would overstate that use: it includes the values that its primary has encrypted, and more.
     fn counted_puts(&self) -> u64 {
         if self.dr_role().is_secondary() {
             return 0;
@@ -398,6 +402,7 @@ impl Barrier for BarrierPort {
         }
     }
 
+    /// The precondition of every write: the stored keyring is still the one in use.
     fn condition(&self) -> Option<(Vec<u8>, Precondition)> {
         let keys = self.keys.as_ref()?;
         Some((

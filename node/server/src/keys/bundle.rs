@@ -1,9 +1,9 @@
 //! The seal bundle, which a node needs to unseal itself: seal configuration, HSM-wrapped root key and encrypted keyring.
 //!
-//! The cluster's copy lives in the replicated state under plain core keys. Each node also keeps `seal.json` beside its databases, because a node that just joined has an empty state, and because the state database may lag behind its log after a crash while the log cannot be replayed before the node is unsealed.
+//! The cluster's copy is in the replicated state, as *core parameters*: values whose names are not encrypted, so that they can be read before unseal. Each node also keeps `seal.json` beside its databases, because a node that just joined has an empty state, and because the state database may lag behind its log after a crash while the log cannot be replayed before the node is unsealed.
 //!
 //! Invariants
-//! - Nothing in a bundle is plaintext or a key in the clear.
+//! - A bundle has no key in the clear. Only the seal configuration and the log indexes are plaintext.
 //! - Of two copies, the one with the higher log index is used.
 
 use std::path::Path;
@@ -22,7 +22,8 @@ use strongroom_seal::{
 
 use crate::process::files;
 
-/// Plain core keys, readable before unseal. Renaming one makes every existing cluster unreadable.
+// The names of the core parameters, besides `SEAL_CONFIG`. Renaming one makes every existing cluster unreadable.
+/// The intent: a record of the seal key that an init or a rotation is about to create or adopt.
 pub(crate) const SEAL_INTENT: &str = "core/seal-intent";
 pub const ROOT_KEY: &str = "core/hsm/root-key";
 pub const RECOVERY_KEY: &str = "core/recovery-key";
@@ -35,14 +36,14 @@ const FORMAT: u32 = 1;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SealBundle {
     format: u32,
-    /// Highest log index among the parts.
+    /// The highest log index at which the seal configuration, the root key or the keyring was written.
     pub index: u64,
-    /// Log index of the keyring; 0 in a file from a build that did not store it.
+    /// The log index (not a time) at which the keyring was written; 0 in a file from a build that did not store it.
     #[serde(default)]
     pub(crate) keyring_at: u64,
-    /// The state's restore count. Keys and data with different counts do not belong together.
+    /// The restore count: how many restores had replaced the state. Keys and data with different counts do not belong together.
     pub(crate) restores: u64,
-    /// The HSM keys and the number of recovery shares.
+    /// The seal configuration: the versions of the seal key, the number of recovery shares, and the feature level.
     pub config: SealConfig,
     /// Base64 of the HSM-wrapped root key.
     root_key: String,
@@ -50,7 +51,7 @@ pub struct SealBundle {
     keyring: String,
 }
 
-/// Where in the log a bundle's parts were written; see the fields of [`SealBundle`]. The default is for parts that are not in the log.
+/// Where in the log a bundle's values were written; see the fields of [`SealBundle`]. The default is for values that are not in this node's log, such as a snapshot's.
 #[derive(Clone, Copy, Default)]
 pub struct BundlePosition {
     pub index: u64,
@@ -85,7 +86,7 @@ pub enum OpenKeyringError {
 }
 
 impl SealBundle {
-    /// Creates a bundle of parts as they are stored.
+    /// Creates a bundle from the wrapped `root_key` and `keyring`, as they are stored.
     pub fn new(
         position: BundlePosition,
         config: SealConfig,
@@ -126,7 +127,7 @@ impl SealBundle {
 
         Ok(match (file, state) {
             (Some(file), Some(state)) if file.index > state.index => Some(file),
-            // The file is damaged, or an init was interrupted before it wrote the file.
+            // The file is missing, as after an interrupted init, or is damaged.
             (file, Some(state))
                 if file
                     .as_ref()
@@ -145,7 +146,7 @@ impl SealBundle {
     pub(crate) fn from_state(state: &RaftState) -> Result<Option<Self>, BundleError> {
         loop {
             match Self::read_from_state(state, state.restores()) {
-                // A restore happened between the reads. Retry, so that all parts belong together.
+                // A restore happened between the reads. Retry, so that all values belong together.
                 Err(BundleError::State(StateError::Superseded)) => {}
                 read => return read,
             }

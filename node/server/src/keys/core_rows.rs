@@ -1,4 +1,4 @@
-//! Reads and conditionally changes the core rows of the replicated state: the seal configuration and the wrapped keys.
+//! Reads and conditionally changes the *core parameters* of the replicated state: the seal configuration, the wrapped keys, and the intent (a record of the seal key that a rotation is about to create). Their names are not encrypted.
 
 use std::{
     collections::HashMap,
@@ -32,7 +32,7 @@ pub(crate) fn error_text(error: impl std::error::Error + 'static) -> String {
     format_chain(&error)
 }
 
-/// Why the core rows could not be read or changed.
+/// Why the core parameters could not be read or changed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CoreRowError {
     #[error(transparent)]
@@ -68,13 +68,13 @@ impl From<CoreRowError> for ClusterError {
     }
 }
 
-/// The core rows that exist, each with the log index of its write. All were read at the same restore count.
+/// The core parameters that exist, each with the log index of its write. All were read at the same restore count.
 pub(crate) struct CoreRows {
     restores: u64,
     rows: HashMap<&'static str, (u64, Bytes)>,
 }
 
-/// A change of core rows. It applies only if the rows in `checks` are unchanged since they were read.
+/// A change of core parameters. It applies only if those in `checks` are unchanged since they were read.
 pub(crate) struct CoreRowChange {
     pub(crate) checks: Vec<&'static str>,
     pub(crate) puts: Vec<(&'static str, Vec<u8>)>,
@@ -119,6 +119,7 @@ impl CoreRows {
         Ok(SealBundle::new(position, self.config()?, root_key, keyring))
     }
 
+    /// Commits `config`, on condition that the seal configuration is unchanged since it was read.
     pub(crate) async fn put_config(
         &self,
         raft: &Raft,

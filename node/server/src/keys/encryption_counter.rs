@@ -1,6 +1,6 @@
-//! Counts the encryptions of the whole cluster, so that the barrier key is never used past its limit, and warns before that.
+//! Counts the encryptions of the whole cluster, so that writes are rejected when the barrier key reaches its usage limit, and warns before that.
 //!
-//! The state counts the values of applied commands, identically on every node. A value that was encrypted for a command that was never applied has used the key too, so the node's next command reports it ([`Command::lost_puts`]).
+//! The state counts the values of applied commands, identically on every node. A value that was encrypted for a command that was never applied has used the key too. Such values are called *lost puts*, and the node's next command reports them ([`Command::lost_puts`]).
 //!
 //! Invariants
 //! - The count outlives the process, and every node adds to the same one. It may be too low by what is in flight on other nodes, and by what a node had not reported when it was killed.
@@ -35,6 +35,7 @@ pub struct EncryptionCounter {
 /// The encryptions that a command in flight reports. If it is dropped without an outcome, they count as unreported again.
 pub(crate) struct InFlightEncryptions {
     counter: Arc<EncryptionCounter>,
+    /// The number of the command's own values.
     puts: i64,
     /// For [`strongroom_raft::Command::lost_puts`].
     pub(crate) lost_puts: u64,

@@ -1,6 +1,6 @@
-//! Implements the API's port for managed keys on this node's PKCS#11 libraries.
+//! Implements the API's [`Kms`] trait, for managed keys, on this node's PKCS#11 libraries.
 //!
-//! Invariant: the port belongs to a core, so its HSM logins end when the node is sealed.
+//! Invariant: a [`KmsPort`] belongs to one core and is dropped with it, so its HSM logins end when the node is sealed.
 
 use std::sync::Arc;
 

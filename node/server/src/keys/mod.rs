@@ -1,10 +1,10 @@
 //! A node's active keys, and how it follows the cluster's rotations while it serves.
 //!
-//! The wrapped keys are rows of the replicated state ([`bundle`]), so the log determines the index from which new keys apply. Every node polls them periodically, and checks immediately when it finds evidence of newer keys: a value with an unknown key term, or a write that was rejected because it was encrypted with an old key.
+//! The wrapped keys are values of the replicated state ([`bundle`]), so the log determines the index from which new keys apply. Every node polls them periodically, and checks immediately when it finds evidence of newer keys: a value with an unknown key term, or a write that was rejected because it was encrypted with an old key.
 //!
 //! Invariants
-//! - A node never goes back to older keys, and never uses any that are not committed.
-//! - A node whose HSM cannot decrypt the newest keys lets other nodes serve its reads, and does not stay the leader.
+//! - A node never uses keys that are not committed. It returns to older keys only in a restore, which replaces the data too.
+//! - A node whose HSM cannot decrypt the newest keys lets other nodes serve its reads, and transfers leadership if another voter can decrypt them.
 
 pub(crate) mod adapters;
 pub(crate) mod bundle;
@@ -53,7 +53,7 @@ pub(crate) struct NodeKeys {
     pub(crate) refresh_requested: Notify,
 }
 
-/// The replication state of the keyring in use.
+/// The DR replication state of the keyring in use.
 struct VersionedReplicationState {
     state: Arc<ReplicationState>,
     /// How often the keyring has been replaced by one that has a replication state.
@@ -96,7 +96,7 @@ impl NodeKeys {
         }
     }
 
-    /// See [`strongroom_core::ports::Barrier::catch_up`].
+    /// Waits until this node uses the newest keyring in its state. See [`strongroom_core::ports::Barrier::catch_up`].
     pub(crate) async fn catch_up(&self) -> Result<(), BarrierError> {
         let stored_index = self.raft.mod_index(&core_key(KEYRING)).await;
         let stored_index =

@@ -21,7 +21,7 @@ pub(crate) struct ReplicationState {
     pub(crate) set_id: String,
     /// 1 for the first primary; each promotion raises it.
     pub(crate) epoch: u64,
-    /// The epoch of a promotion that this cluster or its primary has learned of but not followed, or 0 if there is none. On a primary that has stepped aside for a promotion that it has not learned of yet, its own epoch.
+    /// The epoch of a promotion that this cluster or its primary has learned of but not followed, or 0 if there is none. On a primary that has stopped serving to allow a promotion whose outcome it has not learned yet, its own epoch.
     pub(crate) superseded_by: u64,
     /// The replication CA. Set on a primary, and on a demoted primary until it gets a primary of its own.
     pub(crate) authority: Option<Authority>,

@@ -1,8 +1,8 @@
 //! The [`RemoteKey`] of `seal "transit"`: another cluster encrypts and decrypts the seal key. The token for that cluster is renewed as long as the node runs.
 //!
 //! Invariants
-//! - The other cluster is needed to unseal, but not while a node runs, because its keys are in memory then.
-//! - Each request ends within [`REQUEST_TIMEOUT`]; the caller retries.
+//! - The other cluster is needed to unseal, but not to serve requests, because the seal key is in memory then.
+//! - Each request, with its one retry, ends within [`REQUEST_TIMEOUT`]. Further retries are up to the caller.
 
 use std::{sync::Arc, time::Duration};
 
@@ -119,7 +119,7 @@ fn encrypt_request(plaintext: &[u8]) -> Zeroizing<String> {
     Zeroizing::new([r#"{"plaintext":""#, &base64, r#""}"#].concat())
 }
 
-/// The fields that are used of any response. The parser skips the others, so it makes no copy of the token in them.
+/// The fields that this file reads from the other cluster's responses. The parser skips the rest, so it makes no copy of the token that they may contain.
 #[derive(Default, Deserialize)]
 struct TransitResponse {
     data: Option<TransitData>,

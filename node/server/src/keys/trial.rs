@@ -1,4 +1,4 @@
-//! Tests whether this node could unseal itself now.
+//! The *unseal trial*: a running node tests whether it could unseal itself now, by decrypting the root key and the keyring with its seal.
 
 use strongroom_base::errors::format_chain;
 use strongroom_seal::hsm::{Hsm, HsmError};
@@ -8,10 +8,10 @@ use super::bundle::{OpenKeyringError, SealBundle};
 /// The reason that a node could not unseal itself.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UnsealTrialError {
-    /// The seal responds, but does not decrypt the keys.
+    /// The seal responds, but does not decrypt the keys. The periodic trial then stops the node from seal-wrapping values.
     #[error("{0}")]
     FailedProof(String),
-    /// The seal is unavailable, or is an HSM that already rejects all calls on its own.
+    /// No failed proof needs to be recorded: the seal is unavailable, `break_glass` is set, or the connection to the HSM has already detected the wrong key and rejects all calls.
     #[error("{0}")]
     Inconclusive(String),
 }
@@ -32,6 +32,7 @@ pub(crate) async fn try_unseal(hsm: &Hsm, bundle: &SealBundle) -> Result<(), Uns
     }
 
     if let Err(error) = hsm.try_any_seal(config).await {
+        // `kept` is the stored, encrypted material of a key outside an HSM.
         let has_hsm = config.active_parts().any(|part| part.kept.is_none());
         return Err(
             if matches!(error, HsmError::Misconfigured { .. }) && !has_hsm {

@@ -63,14 +63,14 @@ pub(crate) async fn initialize(
     let created = create_cluster(shared, retry_join, populate, |error| error).await;
 
     match &created {
-        // Lock the seal, so that the holders of unseal keys must show that the keys work.
+        // If the cluster has unseal keys, wipe them from memory, so that their holders must unseal the node and thereby show that the keys work.
         Ok((_, node)) => _ = shared.hsm.lock(&node.bundle.config),
         Err(_) => shared.hsm.clear_operator_keys(),
     }
     created
 }
 
-/// Runs the checks of [`restore`]. If the snapshot needs unseal keys, the node accepts them afterwards.
+/// Runs the checks of [`restore`]. If the snapshot needs unseal keys that the node lacks, fails and makes the node accept them.
 pub(crate) async fn check_snapshot(
     shared: &SharedNodeState,
     candidate: &RestoreCandidate,
@@ -163,9 +163,9 @@ async fn create_cluster<T, E>(
     Ok((result, node))
 }
 
-/// Announces to other nodes that this one is creating a cluster: until the guard is dropped, or permanently after a success.
+/// Shows other nodes, in `sys/init`, that this one is creating a cluster: until the guard is dropped, or for the life of the process after a success.
 ///
-/// Two nodes that know each other never both proceed. Each announces itself before it queries the other, so if both query at about the same time, at least one sees the other. If both do, neither proceeds.
+/// Two nodes that list each other in `retry_join`, and can reach each other, never both proceed. Each shows its attempt before it queries the other, so if both query at about the same time, at least one sees the other. If both do, neither proceeds.
 struct ClusterCreationGuard<'a> {
     shared: &'a SharedNodeState,
     attempt_id: String,
@@ -187,7 +187,7 @@ impl<'a> ClusterCreationGuard<'a> {
         })
     }
 
-    /// Fails if a node of `retry_join` belongs to a cluster, which this node is about to join, or is creating one.
+    /// Fails if a node of `retry_join` belongs to a cluster, which this node is about to join, is creating one, or is still starting. An unreachable node is ignored.
     async fn ensure_no_other_cluster(&self, retry_join: &[RetryJoin]) -> Result<(), InitError> {
         let mut targets = Vec::new();
         for stanza in retry_join {

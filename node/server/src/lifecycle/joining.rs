@@ -18,7 +18,7 @@ use crate::{
     shared::{JoinSource, NodePhase, SharedNodeState},
 };
 
-/// The maximum number of nodes that are tried in turn. Each one that does not respond adds seconds to a round.
+/// The number of targets beyond which join requests do not extend the list. Each target that does not respond adds seconds to a round.
 const MAX_TARGETS: usize = 16;
 /// The reason that `seal-status` reports.
 pub(crate) const WAITING_FOR_UNSEAL_KEYS: &str =

@@ -1,13 +1,14 @@
-//! A node's lifecycle: empty → (init | join) → sealed → unsealed → (sealed by request →) stopped, driven by one task.
+//! A node's lifecycle: uninitialized → (init | join | restore) → sealed → unsealed → (sealed by request →) stopped, driven by one task.
 //!
-//! The seal's handle ([`Hsm`](strongroom_seal::hsm::Hsm)) hides the type of seal: a seal that operators open is unavailable until they have done so, just as an HSM is unavailable until it is connected.
+//! The seal's handle ([`Hsm`](strongroom_seal::hsm::Hsm)) hides the type of seal: a Shamir seal is unavailable until operators have provided its unseal keys, just as an HSM is unavailable until it is connected.
 //!
-//! The task acts on the data directory, the HSM's health, requests from the API (init, join) and the stop signal. It publishes the phase that determines the API's responses.
+//! The task acts on the data directory, the HSM's health, requests from the API (init, join, restore) and the stop signal. Its own state is a [`LifecycleStage`]; it publishes a [`NodePhase`], which determines the API's responses.
 //!
 //! Invariants
-//! - Only this task changes the phase, starts or stops Raft, or writes the identity. The same holds for the bundle, except for new keys from a restore ([`serving`](crate::tasks::serving)).
-//! - Every failure except a broken data directory or a fatal storage error is retried with backoff: the listener stays up, `seal-status` reports the reason, and no operator is needed when the cause goes away.
-//! - Before unseal no connection to a peer is made or accepted.
+//! - Only this task changes the phase, starts Raft, or writes the identity (`node.json`). It also stops Raft, except at process exit ([`stop::close`](crate::stop::close)).
+//! - Until the node is unsealed, only this task writes `seal.json`. Afterwards, that file follows rotations and restores ([`serving`](crate::tasks::serving)).
+//! - Every failure to join or unseal that is not a [`FatalError`] is retried: the listener stays up, `seal-status` reports the reason, and no operator is needed when the cause goes away.
+//! - Before unseal, no connection on the cluster port is made or accepted. A join uses the other nodes' API port.
 
 pub(crate) mod create;
 mod critical;
@@ -52,7 +53,7 @@ use crate::{
     tasks::feature_level,
 };
 
-/// The initial and the maximum delay between attempts to unseal or to join.
+/// The initial and the maximum delay between attempts to unseal.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(200);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The delay between rounds over the `retry_join` targets.

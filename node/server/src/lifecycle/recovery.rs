@@ -1,4 +1,4 @@
-//! Executes a quorum recovery from `raft/peers.json`. It runs between unsealing and the start of Raft, because the listed nodes need their certificates to compare logs.
+//! Executes a quorum recovery: an operator's `raft/peers.json` replaces the membership of a cluster that has lost its quorum. It runs between unsealing and the start of Raft, because the listed nodes need their certificates to compare logs.
 
 use std::{path::Path, sync::Arc};
 

@@ -102,6 +102,7 @@ pub(crate) enum ClusterPortError {
     },
 }
 
+/// The state of the lifecycle task. Unlike a [`NodePhase`](crate::shared::NodePhase), which the listeners read, a stage owns the node's identity and stores. There is no unsealed stage: the node serves within `Sealed`, once that is unsealed.
 pub(crate) enum LifecycleStage {
     Uninitialized,
     Sealed(Box<SealedNode>),
@@ -110,7 +111,7 @@ pub(crate) enum LifecycleStage {
         bundle: Box<SealBundle>,
         reason: String,
     },
-    /// Sealed by request, until the next start.
+    /// Sealed by request. With auto-unseal, the node stays sealed until its next start.
     SealedUntilRestart,
     Stopped,
 }

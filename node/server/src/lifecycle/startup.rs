@@ -54,7 +54,7 @@ use crate::{
     unsealed_node::UnsealedNode,
 };
 
-/// How often this node re-announces its address and version.
+/// How often this node checks that the membership has its current addresses and version.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Creates the certificates of the cluster port, and binds its sockets.
@@ -256,7 +256,7 @@ fn spawn_tasks(
     });
 }
 
-/// Repeatedly announces this node's addresses and version, because a leader of an older version drops the fields that it does not know.
+/// Keeps this node's addresses and version current in the membership, by sending them to the leader whenever they differ. Once is not enough, because a leader of an older version drops the fields that it does not know.
 pub(crate) async fn announce(raft: Raft, info: PeerInfo) {
     let (version_sender, version_receiver) = watch::channel(None);
     tokio::join!(

@@ -114,7 +114,7 @@ impl ConnectionActivity {
         state.since = Instant::now();
     }
 
-    /// Resolves when the connection has been in one phase for too long. While `is_crowded`, it may be idle only as long as headers may take.
+    /// Resolves when the connection has been in one phase for too long. While `is_crowded` (the listener has many connections), the header timeout also applies to an idle connection.
     pub(super) async fn timed_out(&self, is_crowded: impl Fn() -> bool) -> ConnectionPhase {
         let HttpTimeouts {
             read_header, idle, ..

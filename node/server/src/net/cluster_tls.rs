@@ -1,11 +1,11 @@
 //! Certificates of the cluster port. The cluster CA is generated at initialization and stored in the keyring. Each node issues its own certificate from it at startup, in memory only.
 //!
-//! In: the CAs in the decrypted keyring, the node's Raft ID and the cluster ID. Out: rustls configurations for mutual TLS 1.3, which follow changes to the keyring's CAs ([`NodeTlsIdentity::reload_cas`]).
+//! The CAs in the decrypted keyring, the node's Raft ID and the cluster ID yield rustls configurations for mutual TLS 1.3, which follow changes to the keyring's CAs ([`NodeTlsIdentity::reload_trusted_cas`]).
 //!
 //! Invariants
 //! - No private key of the cluster port is ever on disk outside the keyring.
 //! - Node N's certificate names exactly `n<N>.<cluster id in hex>.strongroom`. Peers verify that name, so they reject a node of another cluster or with another ID.
-//! - Certificates deliberately do not expire: trust comes from holding the sealed CA and from membership, and an expiry would eventually cause an outage. A certificate lives as long as the process that issued it.
+//! - Certificates deliberately do not expire in practice (they are valid until 4096): trust comes from holding the CA's key, which needs the seal, and from membership, and an expiry would eventually cause an outage. A node replaces its certificate at each unseal and at each step of a CA rotation.
 
 use std::{fmt, sync::Arc};
 
@@ -71,6 +71,7 @@ pub(crate) struct NodeTlsIdentity {
 /// The CAs that a node trusts.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CaState {
+    /// Digest of all trusted CAs. Members compare it to learn whether they are at the same step of a rotation.
     pub(crate) digest: String,
     /// Whether a CA rotation is in progress.
     pub(crate) is_rotating: bool,

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A connection without a request in flight is closed after a bounded time.
-//! - A client that shuts down its sending side gets the response to a read, but a write whose client has given up is not executed later.
+//! - An HTTP/1.1 client that shuts down its sending side still gets the response to a read. A write is aborted instead, so that it does not start long after its client has given up; a command that was already proposed may still commit.
 
 use std::{
     future::poll_fn,
@@ -181,7 +181,7 @@ fn is_log_monitor_path(path: &str) -> bool {
     path.trim_end_matches('/') == "/v1/sys/monitor"
 }
 
-/// Whether the request continues after its client has stopped sending. TCP cannot distinguish a half-close from a client that has given up, whose write must not overwrite a later one. A log monitor never ends by itself, and holds one of only a few slots.
+/// Whether the request continues after its client has stopped sending. TCP cannot distinguish a half-close from a client that has given up, whose write must not overwrite a later one. A log stream (`sys/monitor`) is aborted too: it never ends by itself, and only a few may run at a time.
 fn survives_eof<B>(request: &Request<B>) -> bool {
     let is_read = matches!(
         request.method().as_str(),

@@ -4,7 +4,7 @@
 //! - A request that was not sent is distinguished from one whose response was lost.
 //! - A forwarded request is never forwarded again (see `Service::follower_api`).
 //! - Response sizes and waiting times are bounded.
-//! - Once another node leads, no request waits for a connection to the former leader, and a request in flight waits at most [`FORMER_LEADER_GRACE`] for its response.
+//! - Once another node leads, no request waits for a connection to the former leader, and a request in flight waits at most [`FORMER_LEADER_GRACE`] for its response. That limit does not apply to [`Forwarder::forward_stream`] and [`Forwarder::send_to_member`].
 
 use std::{
     collections::HashMap,
@@ -45,7 +45,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait for a former leader's response. A leader that transferred leadership or was deposed still responds to the requests it has received; one that has vanished does not.
 const FORMER_LEADER_GRACE: Duration = Duration::from_millis(500);
 
-/// The longest wait for the response to a streamed request. A stalled stream is cut off much earlier.
+/// The longest wait for the response to a streamed request. The leader cuts off a stalled upload much earlier.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 type RequestSender = SendRequest<Full<Bytes>>;
@@ -173,7 +173,7 @@ impl Forwarder {
         let request = http::Request::from_parts(to_http2_head(head)?, Full::new(body));
 
         let raft = self.raft.clone();
-        // Uses a slot after those of the leader connections, which close when the member loses leadership.
+        // This slot is separate from those for forwarding, whose connections close when the member loses leadership.
         let slot = ConnectionSlot {
             raft_id: member,
             number: CONNECTIONS_PER_LEADER,
@@ -444,6 +444,7 @@ impl ForwardMetrics {
     }
 }
 
+/// Why one attempt to forward a request failed. An unsent request is returned, so that it can be sent again.
 enum ForwardAttemptError {
     NotSent(Box<http::Request<Full<Bytes>>>, String),
     OutcomeUnknown(String),

@@ -3,7 +3,7 @@
 //! Invariants
 //! - Connections are bounded. Beyond [`MAX_CONNECTIONS`], the client with the most unauthenticated connections (those that have sent no valid token) loses one.
 //! - A peer that stalls in the handshake or in the request head is disconnected.
-//! - Certificates are reloaded on demand; if the new pair fails to load, the old one stays in use.
+//! - Certificates are reloaded on SIGHUP; if the new pair fails to load, the old one stays in use.
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -36,7 +36,7 @@ use super::{
     proxy,
 };
 
-/// Open connections per listener. [`FairSlotPool`] divides them among clients.
+/// Open connections per listener. Each holds a slot of a [`FairSlotPool`], which divides them among client addresses.
 const MAX_CONNECTIONS: usize = 8192;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 

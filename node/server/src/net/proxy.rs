@@ -1,7 +1,7 @@
 //! The PROXY protocol, versions 1 and 2: a load balancer that cannot read the traffic sends the client's address in a header at the start of the connection.
 //!
 //! Invariants
-//! - Only the load balancers in the configuration are trusted; the header of any other peer is stripped and ignored.
+//! - With a list of authorized addresses, only those peers are trusted. The header of any other peer is stripped and ignored, or with `deny_unauthorized` its connection is closed. With `use_always`, every peer is trusted.
 //! - As in Vault, a connection without the header comes directly from a client.
 //! - No data after the header is lost, and at most [`MAX_HEADER_BYTES`] bytes are read for the header.
 //!

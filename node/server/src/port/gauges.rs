@@ -206,6 +206,7 @@ fn add_seal_gauges(
         gauges.add(
             "strongroom.could_unseal",
             &[],
+            // `why` is the reason for a failure.
             as_gauge(trial.why.is_none()),
             "1 if this node could auto-unseal after a restart",
         );
@@ -553,6 +554,7 @@ fn add_usage_gauges(gauges: &mut GaugeCollector, usage: &UsageCounts) {
     }
 }
 
+/// Adds one gauge for each series of each tally, which is a count broken down by labels.
 fn add_tally_gauges(gauges: &mut GaugeCollector, tallies: &[Tally], cluster: &str) {
     for tally in tallies {
         for (values, count) in tally.series() {

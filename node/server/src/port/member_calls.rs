@@ -1,4 +1,4 @@
-//! Routes the [calls](member_call) of other members.
+//! Routes the [calls](member_call) that other members send over the cluster port to their handlers.
 
 use std::{convert::Infallible, sync::Arc};
 

@@ -1,4 +1,6 @@
-//! Implements the API's node traits: reports the node's phase and the leader, and passes init and join requests to the lifecycle task.
+//! Implements the API's node traits: reports the node's phase and the leader, passes init and join requests to the lifecycle task, and delegates key management, snapshots and membership changes to their modules.
+//!
+//! The traits document their methods. On a node that is not unsealed, most fail with `NotLeader` or `Superseded`.
 
 mod gauges;
 mod integrity;
@@ -66,6 +68,7 @@ impl LocalNode for NodePort {
         self.0.unsealed().and_then(|unsealed| unsealed.core())
     }
 
+    /// Returns the core, waiting until `deadline` if one is expected shortly.
     async fn core_soon(&self, deadline: Instant) -> Option<Arc<Core>> {
         let mut has_waited = false;
         loop {
@@ -166,7 +169,7 @@ impl LocalNode for NodePort {
     }
 
     fn strict_policies(&self) -> Option<bool> {
-        // Unlike the active level, the recorded one does not fall when an older snapshot is restored.
+        // An upgrade was finalized if the level recorded in the data directory says so. Unlike the active level, that does not fall when an older snapshot is restored.
         let was_finalized = || {
             let level = self.0.unsealed()?.raft.recorded_level();
             (level >= strongroom_kit::Feature::StrictPolicies.level()).then_some(true)
@@ -278,6 +281,7 @@ impl NodeCluster for NodePort {
         Ok(integrity::verify(&unsealed.raft, throttle, deadline).await)
     }
 
+    /// Sends `request` to the member `name`, which handles it locally.
     async fn ask_member(
         &self,
         name: &str,
@@ -331,7 +335,7 @@ impl NodeCluster for NodePort {
         join::validate_node_id(&request.server_id)?;
         let term = unsealed.raft.role().term;
         let bundle = unsealed.key_store.bundle.load_full();
-        // After a restore of a lower level, the log still holds commands of the recorded one.
+        // After a restore of a snapshot with a lower feature level, the log still holds commands of the higher level that the data directory records. The joiner must support that one.
         let level = bundle.config.level().max(unsealed.raft.recorded_level());
         let config = bundle.config.at_level(level);
         let challenge =
@@ -383,6 +387,7 @@ impl NodeShares for NodePort {
         recovery::verify_shares(&unsealed.key_store, shares).await
     }
 
+    /// Returns the number of recovery shares and their threshold.
     async fn sharing(&self) -> Result<ShamirConfig, StorageError> {
         let unsealed = self.0.unsealed().ok_or(StoreError::Superseded)?;
         recovery::sharing(&unsealed.key_store).await
@@ -392,10 +397,12 @@ impl NodeShares for NodePort {
         recovery::new_shares(sharing)
     }
 
+    /// Whether `shares` combine to `key`.
     fn add_up_to(&self, shares: &[Zeroizing<Vec<u8>>], key: &[u8]) -> bool {
         recovery::shares_match_key(shares, key)
     }
 
+    /// Builds the batch that makes `key` the recovery key.
     async fn recovery_key_rows(
         &self,
         key: &[u8],
@@ -631,6 +638,7 @@ impl NodeSnapshots for NodePort {
         task.await.unwrap_or(Err(SnapshotError::Unknown))
     }
 
+    /// Whether this node belongs to no cluster, as far as it knows.
     fn is_empty(&self) -> bool {
         let phase = self.0.phase.load();
         self.0.may_be_uninitialized() || matches!(&**phase, NodePhase::Joining { .. })
@@ -699,6 +707,7 @@ impl NodeHealth for NodePort {
         }
     }
 
+    /// Whether this node is shutting down.
     fn is_leaving(&self) -> bool {
         self.0.shutting_down.load(Ordering::Relaxed)
     }

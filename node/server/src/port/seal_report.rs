@@ -74,6 +74,7 @@ pub(super) async fn inventory(
 
 /// Reports the key of one seal, and its HMAC key if it has one. Attributes are queried only if there is a `deadline`.
 async fn report_keys(hsm: &Hsm, part: &SealKey, deadline: Option<Instant>) -> Vec<ReportedKey> {
+    // `kept` is the stored, encrypted material of a key outside an HSM.
     let in_hsm = part.kept.is_none();
     let queried = match deadline {
         Some(deadline) if in_hsm => tokio::time::timeout_at(deadline.into(), hsm.attributes(part))

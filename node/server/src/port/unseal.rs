@@ -1,10 +1,10 @@
 //! Manual unseal: operators submit their shares of the unseal key to each node, one at a time.
 //!
-//! Any client that reaches the port may submit shares. So no more shares are held than the threshold, and nothing is revealed about any of them before the last one has arrived.
+//! Any client that reaches the port may submit shares. So no more shares are held than the threshold, and no share is reported as right or wrong before the last one has arrived.
 //!
 //! Invariants
 //! - A key that does not unlock the cluster's seal changes nothing; all shares must then be submitted again.
-//! - Shares are zeroized as soon as they have been combined.
+//! - Shares are zeroized once their key has been checked and passed to the seal, before the request waits for the node to serve.
 
 use std::{
     sync::Arc,
@@ -88,7 +88,7 @@ pub(crate) async fn handle_unseal_step(
         }
     };
     if !is_valid {
-        // These may be the first shares of a snapshot's unseal key, whose threshold is higher.
+        // The shares were also collected for a snapshot's unseal key, whose threshold may be higher. So they are not rejected yet.
         let snapshot_shares = shared.restorer.unseal_keys.progress();
         if snapshot_shares.is_some_and(|progress| progress.provided > 0)
             && !migrate
@@ -202,7 +202,7 @@ async fn handle_snapshot_unseal_step(
     }
 }
 
-/// See [`strongroom_core::ports::NodeLifecycle::lacks_unseal_keys`].
+/// Whether this unsealed node lacks the cluster's current unseal keys, as after a rekey. See [`strongroom_core::ports::NodeLifecycle::lacks_unseal_keys`].
 pub(crate) fn lacks_unseal_keys(shared: &SharedNodeState) -> bool {
     shared.config.seal.needs_unseal_keys()
         && shared.unsealed().is_some_and(|unsealed| {
@@ -259,7 +259,7 @@ async fn wait_until_serving(shared: &SharedNodeState) {
     let deadline = Instant::now() + READY_TIMEOUT;
     let is_serving = || match &**shared.phase.load() {
         NodePhase::Unsealed(unsealed) => unsealed.core().is_some(),
-        // The join cannot proceed until operators provide the snapshot's unseal keys.
+        // With a snapshot's unseal keys there is nothing to wait for: the node serves only after the operator has repeated the restore.
         NodePhase::Joining { source, .. } => matches!(source, JoinSource::Snapshot),
         NodePhase::Starting
         | NodePhase::Uninitialized { .. }

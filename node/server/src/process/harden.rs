@@ -1,6 +1,6 @@
-//! Keeps secrets inside the process: no core dumps, no debugger of another user, no swap.
+//! Keeps secrets inside the process: no core dumps, no debugger without `CAP_SYS_PTRACE`, and no swap unless `disable_mlock` is set.
 //!
-//! Invariant: runs before any key exists in memory.
+//! Invariant: runs before any key is decrypted or generated. Secrets in the configuration, such as a PIN or a static key, are already in memory by then.
 
 use rustix::{
     mm::{MlockAllFlags, mlockall},

@@ -1,6 +1,6 @@
 //! `strongroom hsm-helper`: runs this binary as the process that loads a PKCS#11 module for a node (`isolation = "process"`).
 //!
-//! Invariant: the helper sees the PIN and keys, so it is hardened like the node before it reads anything.
+//! Invariant: the helper sees the PIN and keys, so it is hardened like the node before it reads from its socket.
 
 use rustix::process::{Signal, set_parent_process_death_signal};
 use strongroom_base::{environment::parse_bool, errors::format_chain};

@@ -1,7 +1,6 @@
 //! The priority of the CPU pool's threads.
 //!
-//! They run at a higher nice value than the rest of the server. If the process is allowed to leave `SCHED_IDLE` again, they also run under
-//! that policy, the only one that a waking `SCHED_BATCH` thread preempts. `node/DESIGN.md` gives the reasons.
+//! They run at a higher nice value than the rest of the server. If the process is allowed to leave `SCHED_IDLE` again, they also run under that policy, the only one that a waking `SCHED_BATCH` thread preempts. A *watchdog* thread keeps them from starving there. `node/DESIGN.md` gives the reasons.
 //!
 //! Invariant: only the watchdog moves a thread into `SCHED_IDLE`, and it moves a starved thread out again. It does not allocate to do so, because a starved thread may hold a lock of the allocator.
 //!
@@ -29,7 +28,7 @@ const NICE_INCREMENT: i32 = 5;
 const MAX_NICE: i32 = 19;
 /// A runnable thread that gains no clock tick (10 ms) of CPU time in this period is starved.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Polls for which a starved thread stays out of `SCHED_IDLE`.
+/// For this many polls, a thread that was starved stays out of `SCHED_IDLE`.
 const RELIEF_POLLS: u32 = 20;
 
 /// Starts the watchdog, which inherits its priority from the first thread that uses this.

@@ -20,7 +20,7 @@ pub(crate) fn jittered(delay: Duration) -> Duration {
     delay.mul_f64(rand::random_range(0.75..1.25))
 }
 
-/// This machine's name, empty if it has none that can be printed.
+/// This machine's host name. Bytes that are not valid UTF-8 become U+FFFD.
 pub fn hostname() -> String {
     rustix::system::uname()
         .nodename()

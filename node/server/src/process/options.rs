@@ -23,6 +23,7 @@ pub(crate) fn listener_settings(
         max_request_duration: listener.max_request_duration,
         metrics: listener.metrics_access,
         hides_replication_status: listener.hides_replication_status,
+        // The operations that recovery shares authorize on this listener without a token.
         shares_suffice: listener.unauthenticated_recovery,
         forwarded_for: listener.forwarded_for.clone(),
         limits: limits.clone(),
@@ -36,7 +37,7 @@ pub(crate) fn shared_limits(config: &ServerConfig) -> RequestLimits {
     RequestLimits::for_bodies(max_sizes.max().unwrap_or(0))
 }
 
-/// The settings for requests forwarded by other nodes: the most permissive limits of this node's listeners.
+/// The settings for requests forwarded by other nodes: for each limit, the most permissive of the default and this node's listeners.
 pub(crate) fn forwarded_settings(config: &ServerConfig, limits: &RequestLimits) -> HttpSettings {
     let narrowest = HttpSettings {
         limits: limits.clone(),

@@ -1,4 +1,6 @@
-//! The checks of a restore. They change nothing, so `snapshot-verify` runs the same ones.
+//! The checks of a restore. They change no stored data, so `snapshot-verify` runs the same ones.
+//!
+//! `force` skips the authentication of the snapshot by its sealed (encrypted) checksums, and tolerates members that provide no [proof](super::key_proof).
 
 use strongroom_backup::snapshot::SEAL_CONFIG;
 use strongroom_base::errors::format_chain;
@@ -27,11 +29,11 @@ use crate::{
     },
 };
 
-/// A snapshot whose keys the members have proved they can open.
+/// A snapshot that has passed the checks, with what its commit needs.
 pub(crate) struct CheckedRestore {
     /// A handle that uses the snapshot's seal keys.
     pub(crate) hsm: Hsm,
-    /// The snapshot's keyring with the cluster's CA, wrapped.
+    /// The snapshot's keyring with the cluster's CAs and DR replication state, wrapped.
     pub(crate) keyring: Vec<u8>,
     /// Preconditions that hold while the cluster's seal configuration and its keyring, which the CA was copied from, are unchanged.
     pub(crate) conditions: Vec<Op>,
@@ -40,7 +42,7 @@ pub(crate) struct CheckedRestore {
     pub(crate) report: SnapshotReport,
 }
 
-/// Requires every member to prove that it can open the snapshot as it would be committed now. Runs only on the leader.
+/// Requests from every member a proof that it can decrypt the snapshot as it would be committed now; [`member_proofs`] decides whether the results suffice. Runs only on the leader.
 pub(crate) async fn check_in_cluster(
     context: &RestoreContext,
     candidate: &RestoreCandidate,
@@ -81,6 +83,7 @@ pub(crate) async fn check_in_cluster(
     };
 
     if !force {
+        // Only a key that this cluster has on record may authenticate the snapshot. The snapshot's own handle is used only if the checksums are sealed with such a key.
         let is_cluster_key = context
             .key_store
             .hsm
@@ -135,7 +138,7 @@ fn check_replication(
     }
 }
 
-/// A secondary was authorized only for the cluster's own data. If the snapshot comes from another cluster, removes all secondaries and activation tokens from `cluster_keyring`, and returns a warning.
+/// A DR secondary was authorized to receive only this cluster's data. If the snapshot comes from another cluster, removes all secondaries and activation tokens from `cluster_keyring`, and returns a warning.
 async fn revoke_foreign_secondaries(
     cluster_keyring: &mut Keyring,
     candidate: &RestoreCandidate,
@@ -316,6 +319,7 @@ fn needs_only_active_key(candidate: &RestoreCandidate, current: &SealConfig) -> 
         })
 }
 
+/// Warns if the snapshot's active seal key is not the cluster's.
 fn key_warning(restored: &SealConfig, current: &SealConfig) -> Option<String> {
     let is_shamir = restored
         .active()

@@ -1,10 +1,10 @@
-//! One node's proof that it could open a snapshot after a restart.
+//! One node's *proof* that it could decrypt a snapshot after a restart: it opens the seal keys that the snapshot's values are wrapped with, without relying on keys in memory, and decrypts the root key and the keyring.
 //!
-//! In: the snapshot's wrapped keys, and how its values are wrapped. Out: the names of the keys that cannot be opened.
+//! The leader sends the snapshot's seal bundle, and which seal keys its values need. The response names the keys that the node cannot open.
 //!
 //! Invariants
 //! - The keys that the node serves with are not touched, and no request is blocked.
-//! - A response contains no decrypted data. Only the root key and the keyring are decrypted, each at its own path.
+//! - A response contains no decrypted data. Of the snapshot's values, only the root key and the keyring are decrypted, each bound to its own path, so the call cannot be used to decrypt any other value.
 
 use std::{sync::Arc, time::Duration};
 
@@ -44,7 +44,7 @@ const NEEDS_MANUAL_UNSEAL: &str = "it requires unseal keys or break-glass shares
 pub(crate) struct KeyProver {
     pub(crate) host: Arc<HostHandle>,
     pub(crate) restorer: Arc<RestoreCoordinator>,
-    /// Cancelled when the node is sealed; `None` if it is already sealed. Only an unsealed node accepts a snapshot's unseal keys in addition to its own.
+    /// Cancelled when the node is sealed; `None` if it is not unsealed. Only an unsealed node accepts a snapshot's unseal keys in addition to its own.
     pub(crate) seal_token: Option<CancellationToken>,
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct KeyProver {
 pub(crate) struct KeyProofRequest {
     /// The JSON of the [`SealBundle`] that would be committed. A string, so that a member can report one that it cannot read.
     pub(crate) bundle: String,
-    /// The ways in which the snapshot's values are wrapped. The member must be able to open each.
+    /// Each combination of seal keys that one of the snapshot's values is wrapped with. The member must be able to decrypt each.
     pub(crate) needs: Vec<Wrapping>,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct KeyProofFailure {
     pub(crate) is_transient: bool,
 }
 
-/// Whether a test has disabled the proof, which leaves only the leader's keyring check.
+/// Whether a test has disabled the proof, which leaves only the leader's keyring check. Always `false` without debug assertions.
 pub(crate) fn is_disabled() -> bool {
     is_safeguard_disabled("restore-proof")
 }
@@ -124,6 +124,7 @@ pub(crate) async fn open_keys(
     opened.unwrap_or_else(|_| Err(vec![keyring_failure(&HsmError::Timeout.into())]))
 }
 
+/// Opens the seal keys of `wrappings` without using keys in memory. If unseal keys are missing, the node may start accepting them.
 async fn open_cold(
     prover: &KeyProver,
     config: &SealConfig,

@@ -2,8 +2,8 @@
 //!
 //! | A member | Without force | With force |
 //! |---|---|---|
-//! | cannot open a key | refused | refused |
-//! | does not respond, or runs version 0.1.0 | allowed if the snapshot needs only the active key | allowed |
+//! | cannot open a key | rejected | rejected |
+//! | does not respond, or runs version 0.1.0 | allowed if the snapshot needs only the cluster's active seal key | allowed |
 //!
 //! A majority of the voters must respond in any case.
 

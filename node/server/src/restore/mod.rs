@@ -3,16 +3,16 @@
 //! Steps
 //! 1. The upload is spooled to an unlinked file.
 //! 2. The file is read to its end and verified.
-//! 3. Every member proves that it can open the keys that the snapshot's rows need ([`checks`]).
-//! 4. The rows are staged through the log.
+//! 3. The members prove that they can open the seal keys that the snapshot's values need ([`checks`]).
+//! 4. The data is staged: replicated through the log, without becoming visible.
 //! 5. Step 3 is repeated, because staging may take a long time.
-//! 6. One command makes the staged rows the data of every node.
+//! 6. One command replaces the data of every node with the staged data.
 //!
 //! Invariants
-//! - Before step 6, no change is visible, and an abort discards the staged rows. A failure of step 6 is reported as "nothing was changed" only if an abort precedes it in the log.
-//! - A state is never committed if a member reports that it cannot open one of its keys, even with force.
+//! - Before step 6, no change is visible, and an abort discards the staged data. If the outcome of step 6 is unknown, "nothing was changed" is reported only if an abort precedes it in the log.
+//! - A snapshot is never committed if a member reports that it cannot open one of its keys, even with force. [`member_proofs`] says when a member's proof may be missing.
 //! - No node is admitted between steps 5 and 6, and step 6 does nothing if the cluster's keyring or seal configuration has changed.
-//! - The cluster keeps its members, cluster ID and CA. Everything behind the barrier comes from the snapshot: tokens, mounts, secrets and the recovery key.
+//! - The cluster keeps its members, cluster ID, CA and DR replication state. Everything else comes from the snapshot: tokens, mounts, secrets, the seal configuration and the recovery key.
 //! - Memory use does not grow with the snapshot.
 
 pub(crate) mod checks;
@@ -124,7 +124,7 @@ async fn check(
     Ok(checked.report)
 }
 
-/// Steps 5 and 6: repeats the checks and commits the staged rows. Retries if the cluster's keys change in between.
+/// Steps 5 and 6: repeats the checks and commits the staged data. Retries if the cluster's keys change in between.
 async fn commit(
     context: &RestoreContext,
     id: RestoreId,
@@ -134,7 +134,7 @@ async fn commit(
     let raft = &context.cluster.raft;
     let term = raft.role().term;
     for _ in 0..MAX_COMMIT_ATTEMPTS {
-        // An agreement already holds the admission lock.
+        // A `FeatureLevelAgreement` already holds the admission lock, which keeps nodes from joining.
         let agreement = agree_on_level(&context.cluster, candidate).await?;
         let _admission_guard = match &agreement {
             Some(_) => None,
@@ -215,7 +215,7 @@ fn serves_restored_data(serving: &ServingHandle, restores_before: u64) -> bool {
             .is_some_and(|core| core.matches_state(&state))
 }
 
-/// Aborts a staged restore that a former leader left unfinished. Runs for the lifetime of the node.
+/// Aborts a staged restore that a former leader left unfinished. Runs while the node is unsealed.
 pub(crate) async fn clean_up_interrupted_restores(raft: Raft, restorer: Arc<RestoreCoordinator>) {
     loop {
         tokio::time::sleep(jittered(CLEANUP_INTERVAL)).await;

@@ -1,7 +1,7 @@
-//! Turns an upload into a restore candidate. A snapshot only needs to be verified; a backup chain is authenticated and merged.
+//! Turns an upload into a restore candidate. A snapshot only has its plaintext checksums verified here; a backup chain is also authenticated, decrypted and merged.
 //!
 //! Invariants
-//! - Unless the restore is forced, no change is applied if only its own file vouches for its seal key; see [`TrustedSealKeys`].
+//! - Unless the restore is forced, a change file is not applied if only its own header lists the seal key that authenticates it; see [`TrustedSealKeys`].
 //! - The seal keys are opened once, as for a snapshot's proof: no key is created, and a failure aborts the restore.
 
 use std::{fs::File, io, os::unix::fs::FileExt as _};
@@ -28,7 +28,7 @@ use crate::cluster::{
 /// The result of [`receive`].
 pub(crate) enum ReceivedUpload {
     Ready(Box<RestoreCandidate>),
-    /// An empty node needs unseal keys to decrypt the chain. Holds the base with the chain's seal configuration, which must not be restored.
+    /// A node that is in no cluster needs unseal keys to decrypt the chain. Holds the base with the chain's seal configuration, only so that the node asks for those keys: it must not be restored.
     NeedsUnsealKeys(Box<RestoreCandidate>),
 }
 
@@ -44,7 +44,7 @@ fn is_chain(file: &File) -> bool {
     file.read_exact_at(&mut magic, 0).is_ok() && magic == MAGIC
 }
 
-/// Whether the unseal keys of `old` open all seal keys of `new`.
+/// Whether the unseal keys of `old` open all seal keys of `new`, because at most a rekey (new shares) lies between them.
 fn is_only_rekeyed(old: &SealConfig, new: &SealConfig) -> bool {
     let is_shamir = old
         .active()
@@ -110,6 +110,7 @@ async fn replay_chain(
     trust.add_keys_of(&chain.base.bundle.config);
 
     if !options.force {
+        // The base's checksums, encrypted by its seal.
         let sealed = &chain.base.verified.sealed;
         // `trust` alone is not enough: in a running cluster, the base's own configuration must not vouch for the base.
         let verifier = match trust.cluster_hsm {
@@ -218,7 +219,7 @@ impl TrustedSealKeys<'_> {
         }
     }
 
-    /// Whether `sealed` is wrapped by a key that may authenticate a file.
+    /// Whether `sealed`, a base's checksums or a change file's content, is wrapped by a key that may authenticate a file.
     fn accepts(&self, sealed: &[u8]) -> bool {
         let version = wrapped_by(sealed);
         let mut keys = self.config.keys().iter();
@@ -233,10 +234,10 @@ impl TrustedSealKeys<'_> {
         if key.parts().all(is_trusted) {
             return true;
         }
-        // A key can be prepared and activated within one file, which it then wraps.
+        // A seal key can be prepared and activated within the changes of one file. It then wraps that file, and no earlier header lists it.
         match self.cluster_hsm {
             Some(cluster_hsm) => cluster_hsm.shares_keys_of(self.hsm, sealed),
-            // As for a snapshot, the node's configured seal is trusted, unless a public key is enough to encrypt for it.
+            // As for a snapshot, the node's configured seal is trusted, except for RSA without an HMAC key: anyone with the public key can encrypt for that.
             None => key
                 .parts()
                 .all(|part| part.mechanism != Mechanism::RsaOaep || part.hmac_label.is_some()),
@@ -244,7 +245,7 @@ impl TrustedSealKeys<'_> {
     }
 }
 
-/// Whether both describe the same key. A rekey or a migration changes how a key outside an HSM is stored, but not its fingerprint.
+/// Whether both describe the same key. A rekey or a migration changes how a key outside an HSM is stored (`kept`), but not its fingerprint.
 fn is_same_key(trusted: &SealKey, part: &SealKey) -> bool {
     let is_same_object = trusted.kept.is_none()
         && trusted.seal_name() == part.seal_name()

@@ -51,7 +51,7 @@ pub(crate) async fn begin_rotation(
     Ok(())
 }
 
-/// Takes part in CA rotations, and drives them while this node leads. Runs for the lifetime of the node.
+/// Takes part in CA rotations, and drives them while this node leads. Runs while the node is unsealed.
 pub(crate) async fn run(
     cluster: Arc<NodeClusterHandle>,
     key_store: Arc<KeyStore>,
@@ -99,7 +99,7 @@ async fn advance(
         let mut batch = Batch::default();
         let path = format!("{CA_DIGEST_FOLDER}/{}", cluster.raft_id);
         batch.put(path, digest.as_bytes().to_vec(), Layer::Barrier);
-        // With a read-set guard, any node can commit this, not only the leader.
+        // A guarded storage sends its command to the leader, so any node can commit this. The empty read set adds no condition.
         let guarded_storage = storage.guarded(Arc::new(ReadSetGuard::new(Vec::new())));
         guarded_storage
             .commit(batch, &RequestId::random(), deadline)

@@ -1,4 +1,4 @@
-//! Checks whether another member may still be able to read a value, before the leader deletes it as unreadable.
+//! Checks whether another member may still be able to read a value, before the leader deletes it as unreadable on an operator's request.
 
 use std::time::Instant;
 
@@ -47,7 +47,7 @@ pub(crate) async fn local_report(
     Ok((Sha256::digest(&value).to_vec(), hsm.lacks_key_for(&value)))
 }
 
-/// See [`strongroom_core::ports::NodeKeyManagement::confirm_unreadable`].
+/// Fails unless every other member has the same bytes under `key` and, if this node lacks the value's seal key, lacks it too. See [`strongroom_core::ports::NodeKeyManagement::confirm_unreadable`].
 pub(crate) async fn confirm_unreadable(
     hsm: &Hsm,
     cluster: &NodeClusterHandle,

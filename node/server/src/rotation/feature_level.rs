@@ -17,7 +17,7 @@ use tokio::sync::RwLockWriteGuard;
 
 use crate::{handles::NodeClusterHandle, keys::core_rows::CoreRows};
 
-/// How long the response waits for every member to record the new level.
+/// How long the response waits for every member to record the new level in its data directory.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 const CONFIRMATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long to wait for joins that are in progress.
@@ -47,7 +47,7 @@ async fn query_members(raft: &Raft, active: u32, members: Vec<RaftMemberStatus>)
     }
 }
 
-/// Proof that every member supports a level. No node is admitted by this leader while it exists.
+/// Evidence that every member has reported support for a level. No node is admitted by this leader while it exists.
 pub(crate) struct FeatureLevelAgreement<'r> {
     raft: &'r Raft,
     term: u64,

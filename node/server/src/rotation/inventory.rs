@@ -1,9 +1,9 @@
-//! Decides for each physical key whether it may be destroyed.
+//! Decides for each *physical key* whether it may be destroyed. That is a key that an operator manages, such as an HSM object, a static key or a cloud KMS key, as opposed to the versions of the seal key that use it.
 //!
-//! In: the seal configuration, the counts of the last rewrap, and every member's report. Out: the keys, each with the reasons to keep it.
+//! The decision rests on the seal configuration, the number of values under each version as counted by the last rewrap, and every member's [report](super::key_report). The result lists the keys, each with the reasons to keep it. A key is *retired* if it only decrypts.
 //!
 //! Invariants
-//! - Anything unknown is a reason to keep every key.
+//! - Anything unknown is a reason to keep every key that it could concern.
 //! - The result holds for one state of the cluster: keys, restores and members are read again after the members have reported.
 //! - An old version of the seal key gains no values, because every write is conditional on the keyring. So a count of zero stays true through leader changes and writes in flight, until a restore.
 
@@ -86,9 +86,11 @@ struct ClusterKeyView {
     /// Log index of `config`.
     config_index: u64,
     restores: u64,
+    /// The record of a seal key that a rotation is about to create.
     intent: Option<SealKey>,
     /// Versions of the seal key that wrap the root key, the recovery key and the keyring.
     core_versions: Vec<u32>,
+    /// Whether a restore is staged and not committed yet.
     is_restoring: bool,
     members: Vec<u64>,
 }
@@ -121,8 +123,10 @@ struct InventoryEntry {
     name: PhysicalKeyName,
     /// The names of all seals that have used the key.
     seals: Vec<String>,
+    /// The version of the seal key that gives the key its `state`.
     state: PhysicalKeyState,
     version: Option<u32>,
+    /// The number of stored values that need the key; `None` if unknown.
     value_count: Option<u64>,
     keep_reasons: Vec<KeyRetentionReason>,
 }
@@ -199,6 +203,7 @@ impl PhysicalKeyInventory {
         entries.any(|entry| entry.state == PhysicalKeyState::DecryptOnly)
     }
 
+    /// Adds the keys that the seal configuration and the intent name.
     fn add_recorded_keys(&mut self, view: &ClusterKeyView) {
         let config = &view.config;
         let intent = view.intent.iter().flat_map(SealKey::parts);
@@ -242,6 +247,7 @@ impl PhysicalKeyInventory {
         }
     }
 
+    /// Keeps the keys that stored values need, or may need.
     fn add_value_counts(&mut self, view: &ClusterKeyView, counts: &ValueCounts) {
         let config = &view.config;
         let active = config.active().map_or(0, |key| key.version);
@@ -444,6 +450,7 @@ impl PhysicalKeyInventory {
         if key.is_unseal_key() {
             return;
         }
+        // `secondary` has the HMAC key of an HSM, or the `previous_key` of a static seal.
         for previous in stanza.secondary.iter().filter(|name| !name.is_hmac) {
             self.upsert(previous, |entry| {
                 entry.add_still_configured_reason(node, "`previous_key`")
@@ -453,7 +460,7 @@ impl PhysicalKeyInventory {
         let active = config
             .active_parts()
             .find(|part| stanza.is_satisfied_by(part, config));
-        // After `sys/rotate/seal`, `key_label` is only the stem of the generated key's label.
+        // After `sys/rotate/seal`, `key_label` is only the prefix of the generated key's label, so the stanza no longer refers to the key with that exact label.
         if key.is_in_hsm() && active.is_some_and(|part| part.label != key.label) {
             return;
         }
@@ -462,6 +469,7 @@ impl PhysicalKeyInventory {
             return;
         }
 
+        // The stanza names a key that the cluster has not changed to yet.
         let is_pending = active.is_none() && !stanza.disabled;
         let is_named = |entry: &InventoryEntry| {
             let is_hmac = |name: &PhysicalKeyName| name.is_hmac && name.has_label_of(&entry.name);
@@ -561,6 +569,7 @@ fn snapshot_reason(node: &str, mut paths: Vec<&str>) -> Option<String> {
         return None;
     }
 
+    // That folder has snapshots of data that a full copy from a DR primary has replaced.
     let is_replaced = |path: &&str| {
         Path::new(path)
             .parent()

@@ -1,4 +1,4 @@
-//! The steps of a seal key change that depend on every member's configuration, and the cancellation of a change.
+//! The steps of a seal key change that depend on every member's configuration, and the cancellation of a change. [`seal_key`](super::seal_key) explains the *intent* and the *prepared* key.
 //!
 //! Invariants
 //! - A static key replaces another only after every member is configured for it and has decrypted the seal key with it.
@@ -38,7 +38,7 @@ pub(super) enum KeyChangeStep {
     Waiting(String),
     /// The seal key is now encrypted with the configured static or transit key.
     Rewrapped,
-    /// The cluster needs this new key.
+    /// The cluster needs this new key, which the caller records as the intent.
     Intent(Box<SealKey>),
 }
 
@@ -57,7 +57,7 @@ pub(super) async fn plan_next_step(
         return Ok(None);
     }
 
-    // Every member must be configured for the new keys, and must open each rewrapped part.
+    // Every member must be configured for the new keys, and must open each rewrapped part: each whose encrypted key material (`kept`) has changed.
     let rewrapped = hsm.rewrap_active_key(config).await?;
     let changed = rewrapped.iter().flat_map(SealConfig::active_parts);
     let is_changed = |part: &&SealKey| config.active_parts().all(|old| old.kept != part.kept);
@@ -112,7 +112,7 @@ pub(super) async fn is_abandoned(
     })
 }
 
-/// Returns the members that recorded finding `next` but cannot open it now. For a member that does not respond, its record is trusted.
+/// Returns the members that cannot open `next` now, although all have recorded finding it. For a member that does not respond, its record is trusted.
 pub(super) async fn members_failing_proof(reporter: &KeyReporter, next: &SealKey) -> Vec<String> {
     let query = KeyReportQuery {
         prove: next.parts().cloned().collect(),

@@ -1,7 +1,7 @@
 //! A member's report on seal keys: those in its configuration, on its disk and in its snapshots.
 //!
 //! Invariants
-//! - A report is built after it was requested and is never stored, so none describes an earlier configuration of a node.
+//! - A report is built after it was requested and is never written to storage, so none describes an earlier configuration of a node.
 //! - The collected reports have an entry for every member, with the reason if its report is missing.
 
 use std::{
@@ -31,7 +31,7 @@ use crate::{
 
 /// The name of the call between members.
 pub(crate) const CALL_NAME: &str = "seal-keys";
-/// Timeout for a report that needs neither the HSM nor snapshots.
+/// Timeout for a *basic* report: one with only the configured and stored keys, which needs neither the HSM nor snapshots.
 const BASIC_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a member may take to apply the requested index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -53,10 +53,11 @@ pub(crate) struct KeyReportQuery {
 /// A member's response to a [`KeyReportQuery`].
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct KeyReport {
+    /// The keys that the `seal` stanzas of the member's configuration name.
     pub(super) configured: Vec<ConfiguredKey>,
     /// The keys in `seal.json`; `None` if that file cannot be read.
     pub(super) stored: Option<SealFileKeys>,
-    /// Why a key of [`KeyReportQuery::prove`] could not be opened.
+    /// Why a key of [`KeyReportQuery::prove`] could not be opened; `None` if all were opened.
     pub(super) unproven: Option<String>,
     pub(super) details: Option<KeyReportDetails>,
 }
@@ -64,7 +65,9 @@ pub(crate) struct KeyReport {
 /// The keys in `seal.json`. After a crash the state can be older than that file, so only the file is certain to be on the node.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct SealFileKeys {
+    /// The log index of the bundle in the file.
     pub(super) index: u64,
+    /// The restore count of that bundle.
     pub(super) restores: u64,
     /// The keys that unseal the node.
     pub(super) keys: Vec<PhysicalKeyName>,
@@ -80,6 +83,7 @@ pub(super) struct KeyReportDetails {
     pub(super) is_restoring: bool,
     /// The log index at which a scheduled snapshot that is still being written was started.
     pub(super) writing_since: Option<u64>,
+    /// The snapshots that the member retains, with the keys that each needs.
     pub(super) snapshots: Vec<RetainedSnapshot>,
     /// Why `snapshots` is unknown.
     pub(super) snapshots_error: Option<String>,

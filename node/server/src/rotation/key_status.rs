@@ -1,4 +1,4 @@
-//! Reports whether the cluster has finished changing its keys, which `fully_wrapped` requires in addition to the rewrap.
+//! Reports whether the cluster has finished changing its keys. `sys/sealwrap/rewrap` reports `fully_wrapped` only then, and only once all values are rewrapped.
 //!
 //! Invariant: a change counts as finished only if every member has just confirmed its configuration and its disk.
 
@@ -25,7 +25,7 @@ use crate::{
     net::member_call::MemberCallError,
 };
 
-/// How long new unseal keys are withheld while the members store the keys that they open.
+/// How long the response with new unseal keys waits for the members to store the seal data that those keys open.
 const MEMBER_STORE_TIMEOUT: Duration = Duration::from_secs(5);
 const MIGRATION_PENDING: &str = "the new seal is not active yet; `strongroom status` on the \
     leader shows whether it needs key shares";
@@ -143,7 +143,7 @@ async fn members_recorded_as_behind(
     members_not_matching(key_store, &active_core, is_current).await
 }
 
-/// See [`strongroom_core::ports::NodeShares::nodes_with_old_unseal_keys`].
+/// Returns the members that would still need earlier unseal keys at their next start. See [`strongroom_core::ports::NodeShares::nodes_with_old_unseal_keys`].
 pub(crate) async fn nodes_with_old_unseal_keys(
     key_store: &KeyStore,
     serving: &ServingHandle,

@@ -1,6 +1,6 @@
 //! Each member's replicated record of the seal keys that it has found and stored.
 //!
-//! Version 0.1.0 writes and reads the same records. Unlike a [report](super::key_report), a record is available while its node is not.
+//! Version 0.1.0 writes and reads the same records. Unlike a [report](super::key_report), a record can be read while its node is down.
 
 use std::{
     sync::Arc,
@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// How often a key that is missing from this node's HSM is searched for again. Some modules show a new key only in a new context.
+/// How often a key that is missing from this node's HSM is searched for again. Some PKCS#11 modules show a new key only after they are initialized again.
 const KEY_SEARCH_INTERVAL: Duration = Duration::from_secs(30);
 /// Where each member stores its [`MemberKeyRecord`], under its Raft ID.
 const MEMBER_KEYS_FOLDER: &str = "sys/seal-keys";
@@ -31,13 +31,13 @@ const MEMBER_KEYS_FOLDER: &str = "sys/seal-keys";
 /// The seal keys that a member has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct MemberKeyRecord {
-    /// Version of the prepared key that the member has found; 0 if none.
+    /// Version of the prepared (not yet active) seal key that the member has found in its HSM; 0 if none.
     pub(super) prepared: u32,
-    /// Version of the key that wraps the member's stored unseal data.
+    /// Version of the seal key that wraps the root key in the member's seal bundle.
     pub(super) active: u32,
     /// The number of restores when the record was written. A record that came with a snapshot is from another time or another cluster.
     restores: u64,
-    /// Identifies the unseal keys that the member would require; see [`strongroom_seal::config::SealConfig::rekeys`].
+    /// How often the unseal keys had been replaced, which identifies those that the member would require; see [`strongroom_seal::config::SealConfig::rekeys`].
     #[serde(default)]
     pub(super) rekeys: u32,
     /// The enabled seals in the member's configuration.
@@ -106,7 +106,7 @@ pub(super) async fn publish_key_record(
     let json = serde_json::to_vec(&record)?;
     let mut batch = Batch::default();
     batch.put(path, json, Layer::Barrier);
-    // With a read-set guard, any node can commit this, not only the leader.
+    // A guarded storage sends its command to the leader, so any node can commit this. The empty read set adds no condition.
     let guarded_storage = storage.guarded(Arc::new(ReadSetGuard::new(Vec::new())));
     let deadline = Instant::now() + COMMIT_TIMEOUT;
     guarded_storage
@@ -140,7 +140,7 @@ pub(super) async fn members_not_matching(
     Ok(not_matching)
 }
 
-/// If the configured seal needs unseal keys, loads the recovery key as the unseal key: operators already hold its shares, and an unsealed node can read it, unless it comes from a rekey of unseal keys.
+/// If the configured seal needs unseal keys, loads the recovery key as the unseal key: operators already hold its shares, and an unsealed node can decrypt it. After a rekey of unseal keys only a digest is stored, so operators must provide the key to this node.
 pub(super) async fn load_recovery_key_as_unseal_key(
     raft: &Raft,
     host: &HostHandle,

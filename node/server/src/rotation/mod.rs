@@ -1,6 +1,6 @@
 //! Rotates the cluster's keys, on request and automatically.
 //!
-//! One command writes the new keyring, on the condition that the old one is unchanged. The log orders it among all other writes, which have the same condition. Each node then loads the keyring from the state ([`keys`](crate::keys)).
+//! One command writes the new keyring, on the condition that the old one is unchanged. The log orders it among all other writes, which have the same condition. Each node then loads the keyring from the state ([`keys`](crate::keys)). Afterwards the leader *rewraps* (re-encrypts) the values under old keys in the background.
 //!
 //! Invariants
 //! - Only the leader rotates, and a request rotates only once, however often it is retried.
@@ -96,7 +96,7 @@ pub(crate) async fn rotate_barrier_key(
     Ok(())
 }
 
-/// Adds a barrier key to `keyring`. A secondary gets its terms from its primary instead.
+/// Adds a barrier key, with the next key term, to `keyring`. Not for a DR secondary, which gets its barrier keys from its primary.
 pub(crate) fn add_term(
     active_core: &ActiveCore,
     keyring: &mut Keyring,
@@ -225,7 +225,7 @@ pub(crate) fn fatal_error(error: &(dyn std::error::Error + 'static)) -> StorageE
     StoreError::Fatal(format_chain(error)).into()
 }
 
-/// While this node leads, re-encrypts values under old keys and mounts whose seal wrap setting has changed, and retires keys that no value needs. Runs for the lifetime of the node.
+/// While this node leads, re-encrypts values under old keys and mounts whose seal wrap setting has changed, and retires keys that no value needs. Runs while the node is unsealed.
 pub(crate) async fn run_rewrap(
     host: Arc<HostHandle>,
     key_store: Arc<KeyStore>,
@@ -287,7 +287,7 @@ pub(crate) async fn run_rewrap(
     }
 }
 
-/// Rewraps one batch of values or, when none are left, retires old barrier keys.
+/// Rewraps one batch of values or, when none are left, retires old barrier keys: removes them from the keyring.
 async fn rewrap_step(
     key_store: &KeyStore,
     active_core: &ActiveCore,
@@ -335,7 +335,7 @@ async fn rewrap_step(
     Ok(RewrapBacklog::Drained)
 }
 
-/// Rotates the barrier key whenever a rotation is due and this node leads. Runs for the lifetime of the node.
+/// Rotates the barrier key whenever a rotation is due and this node leads. Runs while the node is unsealed.
 pub(crate) async fn run_auto_rotation(key_store: Arc<KeyStore>, serving: Arc<ServingHandle>) {
     let mut failure_log = FailureLog::default();
     loop {

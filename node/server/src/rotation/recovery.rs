@@ -1,7 +1,7 @@
 //! Verifies operators' shares of the recovery key, replaces that key, and rotates the root key.
 //!
 //! Invariants
-//! - The recovery key is in memory only while it is compared or generated, and the comparison takes constant time.
+//! - A node does not keep the recovery key: it is decrypted for each check of shares, and the comparison takes constant time. Only a seal key rotation also decrypts it, to wrap it again or to use it as the unseal key.
 //! - The wrapped key and its share configuration are written by one command, on the condition that neither has changed. So either the old shares or the new ones are valid.
 
 use std::time::Instant;
@@ -41,6 +41,7 @@ pub(crate) async fn verify_shares(
 ) -> Result<bool, StorageError> {
     let (_, wrapped) = read_core_row(key_store, RECOVERY_KEY).await?;
     let threshold = sharing(key_store).await?.threshold;
+    // The stored record is the key itself or, after a rekey of unseal keys, a digest of it.
     let record = key_store
         .hsm
         .unwrap_core(RECOVERY_KEY, &wrapped)

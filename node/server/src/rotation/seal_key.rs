@@ -1,19 +1,19 @@
 //! Rotates the seal key while the cluster is running.
 //!
 //! Each step is recorded in the log, so that any later leader can continue:
-//! 1. The intent records which key will be used.
+//! 1. The *intent* is committed: a record of which key will be created or adopted.
 //! 2. The key exists, is verified by its canary, and is recorded as *prepared*. It wraps nothing yet.
 //! 3. Every member records that it has found the key in its HSM.
-//! 4. One command activates the key, which then wraps the root key, the recovery key and the keyring. The command also brings a new root key, barrier key and CA, so that the old HSM key and an old disk together reveal nothing that is written later, and cannot be used to impersonate a node.
+//! 4. One command activates the key, which then wraps the root key, the recovery key and the keyring. The command also brings a new root key and barrier key, and starts a CA rotation, so that the old HSM key and an old disk together reveal nothing that is written later and, once that rotation has finished, cannot be used to impersonate a node.
 //! 5. Values that the old key wraps are rewrapped in the background ([`run_rewrap`](super::run_rewrap)).
 //!
-//! Until step 4, the change can be cancelled or abandoned ([`key_change`](super::key_change)).
+//! Until step 4, an operator can cancel the change, and the leader abandons it if no member is configured for the key any more ([`key_change`](super::key_change)).
 //!
 //! Seals are added, removed and replaced by the same steps: the new key has a part in each seal that the cluster will use.
 //!
 //! Invariants
 //! - A seal is added or removed only when all members are configured alike, because nodes with old and new configurations take turns leading during a rollout.
-//! - Nothing is wrapped with a key that a member's HSM does not have.
+//! - Nothing is wrapped with a key until every member has recorded that its HSM has it.
 //! - Old keys stay on record and decrypt old values and snapshots for as long as the HSM has them. Keys in the HSM are never deleted.
 
 use std::{
@@ -67,7 +67,7 @@ const ACTIVATION_TIMEOUT: Duration = Duration::from_secs(10);
 const NEEDS_UNSEAL_KEYS: &str = "the new seal key becomes active when every node has received the \
     current unseal keys (`operator unseal`, even if the node is unsealed)";
 
-/// Takes part in seal key rotations, and drives them while this node leads. Runs for the lifetime of the node.
+/// Takes part in seal key rotations, and drives them while this node leads. Runs while the node is unsealed.
 pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
     let mut last_reason = String::new();
     let mut failure_log = FailureLog::default();
@@ -116,7 +116,7 @@ pub(crate) async fn run(rotation: Arc<SealKeyRotation>) {
     }
 }
 
-/// Takes the next step, if there is one. Returns what the rotation is waiting for, if anything. `may_inherit_key` is true until this process has prepared a key itself.
+/// Takes the next step, if there is one. Returns what the rotation is waiting for, if anything. `prepared_key_may_be_inherited` is true until this process has prepared a key itself.
 async fn advance(
     rotation: &SealKeyRotation,
     active_core: &ActiveCore,
@@ -172,7 +172,7 @@ async fn advance(
                     COMMIT_TIMEOUT,
                 )
                 .await?;
-                // Start over to read the intent's row with its new log index.
+                // Start over to read the stored intent with its log index.
                 Box::pin(advance(rotation, active_core, may_inherit_key)).await
             }
             Some(KeyChangeStep::Rewrapped) => Ok(None),
@@ -421,7 +421,7 @@ async fn commit_activation(
     let hsm = &key_store.hsm;
     let change = {
         let _guard = key_store.update_lock.lock().await;
-        // Opening the keys in `rows` would replace the restored ones.
+        // After a restore, opening the keys in `parameters` would replace the restored ones in the seal's handle.
         if !active_core.matches_state(&cluster.raft.state()) {
             return Err(RotationStepError::Superseded);
         }
@@ -468,7 +468,7 @@ async fn commit_activation(
     Ok(())
 }
 
-/// Whether an enabled HSM seal names a label that is on record and not in use. A generated key would then be named after the wrong one.
+/// Whether the stanza of an enabled HSM seal has the label of a key that the cluster has used before, but does not use now. A generated key's label would then be derived from that former key's.
 fn names_former_key(config: &SealConfig, configured: &[ConfiguredKey]) -> bool {
     let mut in_hsm = enabled(configured).filter(|stanza| stanza.key.is_in_hsm());
     in_hsm.any(|stanza| {

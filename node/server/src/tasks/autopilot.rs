@@ -109,7 +109,7 @@ pub(crate) fn to_raft_settings(config: &AutopilotConfig) -> RaftAutopilotSetting
     }
 }
 
-/// Applies the stored autopilot configuration while this node leads, and cancels leader-only operations in progress once another node leads.
+/// Applies the stored autopilot configuration while this node leads. Once another node leads, cancels this node's attempts to rekey or to generate a root token, and zeroizes their shares.
 pub(crate) async fn follow_leadership(
     cluster: Arc<NodeClusterHandle>,
     serving: Arc<ServingHandle>,

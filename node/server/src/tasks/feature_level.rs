@@ -57,7 +57,7 @@ pub(crate) async fn follow(
     let mut last_error = String::new();
     let mut scrubs = 0;
     loop {
-        // After each scrub, refresh the startup files, which have no checksums.
+        // After each scrub (Raft's periodic verification of the stored data), rewrite `node.json` and `seal.json`, which have no checksums.
         let previous_scrubs =
             std::mem::replace(&mut scrubs, key_store.raft.integrity_stats().scrubs);
         if previous_scrubs != scrubs

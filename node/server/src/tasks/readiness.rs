@@ -3,7 +3,7 @@
 //! An orchestrator that replaces machines stops the next old node as soon as the new one passes its health check. So the check fails while losing a voter would cost the quorum and a pending promotion or demotion is about to change that. The node still serves requests in the meantime.
 //!
 //! Invariants
-//! - Once ready, a node stays ready.
+//! - Once a node has been found ready, it stays ready until it is sealed or restarted. A restarted node whose membership has not been read yet passes the check provisionally.
 //! - A voter that restarts is ready at once: it adds to the quorum by running.
 
 use std::{
@@ -20,7 +20,7 @@ const MIN_REDUNDANT_VOTERS: usize = 3;
 const EVALUATION_TIMEOUT: Duration = Duration::from_millis(1800);
 /// The delay between two background evaluations.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The release whose leader does not promote a newer node, even when quorum depends on it.
+/// The release whose leader does not promote a node of a newer version, even when quorum depends on it.
 const VOTE_WITHHOLDING_VERSION: &str = "0.1.0";
 /// How long such a cluster must be without failure tolerance before a learner requests promotion. This is autopilot's default `last_contact_threshold`, so that a mere restart does not trigger it.
 const VOTER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -157,7 +157,7 @@ impl MemberAvailability {
     }
 }
 
-/// Gets this learner promoted by a leader of release 0.1.0 when quorum depends on it. Runs for the lifetime of the node.
+/// Gets this learner promoted by a leader of release 0.1.0 when quorum depends on it. Runs while the node is unsealed.
 ///
 /// That leader promotes only learners of its own version. So this node announces the leader's version as its `upgrade_version` (`version_override`) until it is a voter. It then announces its own version again, leadership moves to it, and this build's autopilot takes over.
 pub(crate) async fn request_promotion(
@@ -180,7 +180,7 @@ pub(crate) async fn request_promotion(
             }
         }
 
-        // Announce the version only after the risk has lasted for `VOTER_TIMEOUT`.
+        // Announce the version only after the risk has lasted for `PROMOTION_REQUEST_DELAY`.
         if needed_version.is_some() {
             let since = at_risk_since.get_or_insert_with(Instant::now);
             if since.elapsed() < VOTER_TIMEOUT {
@@ -202,7 +202,7 @@ pub(crate) async fn request_promotion(
     }
 }
 
-/// Returns the leader's upgrade version if this node is a learner and there are several voters, all of release 0.1.0. With a newer voter, leadership is about to move there; a single voter is replaced under the leader's own rule.
+/// Returns the leader's upgrade version if this node is a learner and there are several voters, all of release 0.1.0. With a newer voter, leadership is about to move there; and that release's leader does promote a newer node to replace a single voter.
 fn withholding_leader_version(raft: &Raft) -> Option<String> {
     let status = raft.status();
     let local_member = status

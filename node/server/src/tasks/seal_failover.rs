@@ -1,11 +1,10 @@
 //! Transfers leadership from a node that has lost its seal to a voter that has not.
 //!
-//! A seal counts as lost while its HSM is unreachable, its key has failed a proof, or it does not decrypt the newest keys. A request that
-//! has failed for that reason starts a transfer at once, and waits for it.
+//! A seal counts as lost while its HSM is unreachable, it responds but does not decrypt with the cluster's key (a *failed proof*), or it does not decrypt the newest keys. A request that has failed for that reason starts a transfer at once, and waits for it.
 //!
 //! Invariants
 //! - The successor has just passed the checks that this node fails, so leadership does not keep moving when all nodes have lost their seals.
-//! - While no successor is known to exist, no request waits.
+//! - After an attempt has found no successor, requests do not wait for further attempts.
 //! - Members receive only requests that release 0.2.0 supports, and no check logs in to an HSM.
 
 use std::{
@@ -35,7 +34,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the seal must be lost before a transfer starts without a request, since reconnecting may restore it. Also the delay between such attempts.
 const FAILOVER_DELAY: Duration = Duration::from_secs(1);
-/// How long a node may take to prove its seal key.
+/// How long a node may take to prove its seal key, that is, to show that its seal can use that key now.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longest time that a request waits for the outcome.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -114,6 +113,7 @@ pub(crate) async fn run(
     }
 }
 
+/// Whether the seal does not decrypt the newest keys, or has failed a proof.
 fn has_wrong_keys(key_store: &KeyStore) -> bool {
     key_store.are_stale.load(Ordering::Relaxed) || key_store.proof_failure().is_some()
 }
@@ -173,7 +173,7 @@ async fn seal_works(key_store: &KeyStore) -> bool {
     }
     let bundle = key_store.bundle.load_full();
     let config = &bundle.config;
-    // A key outside an HSM is held in memory, and serves requests without its key server.
+    // A key outside an HSM (`kept`) is held in memory, and serves requests without its transit server or cloud KMS.
     if config.active_parts().any(|part| part.kept.is_some()) {
         return true;
     }

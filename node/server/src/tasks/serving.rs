@@ -1,6 +1,6 @@
 //! Maintains a [`Core`] whose keys match the data in the state.
 //!
-//! In: the keys that the node was unsealed with, and the state's restore count. Out: the core that the API uses, which is replaced whenever a restore or the repair of a diverged state replaces the data.
+//! The first core is built with the keys that the node was unsealed with. It is replaced whenever the data is: by a restore, which raises the state's restore count, or by the repair of a state that has diverged from the other members'.
 //!
 //! Invariants
 //! - A core is used only with data of the restore count that it was built for; otherwise its writes are rejected when they are applied.
@@ -64,7 +64,7 @@ pub(crate) struct CoreSupervisor {
     pub(crate) seal_key_wakeup: Arc<Notify>,
 }
 
-/// Serves with `keyring` as soon as the state has caught up, and with new keys after each restore. Runs for the lifetime of the node.
+/// Serves with `keyring` as soon as the state has caught up, and with new keys after each restore. Runs while the node is unsealed.
 pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring) {
     let mut bundle = supervisor.key_store.bundle.load_full();
     let mut keyring = Some(keyring);
@@ -134,7 +134,7 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
                     &keys,
                 ) => {}
                 () = wait_for_divergence_repair(&supervisor.cluster.raft, mismatches) => {
-                    // The core's caches may hold rows of the replaced state under a current log index.
+                    // The core's caches may hold values of the replaced state under a current log index.
                     supervisor.serving.rebuilding.store(true, Ordering::Release);
                     supervisor.serving.current.store(None);
                     continue;
@@ -154,7 +154,7 @@ pub(crate) async fn supervise_core(supervisor: CoreSupervisor, keyring: Keyring)
     }
 }
 
-/// Resolves when the state has diverged more than `known_mismatches` times and has been replaced.
+/// Resolves when the state has diverged more than `known_mismatches` times and has been replaced. Until the repair, the state is *withheld*: every read fails.
 async fn wait_for_divergence_repair(raft: &Raft, known_mismatches: u64) {
     while raft.integrity_stats().digest_mismatches == known_mismatches || raft.state().is_withheld()
     {

@@ -16,7 +16,7 @@ struct CoreSweeper {
     sweeper: ExpirySweeper,
 }
 
-/// Sweeps periodically while this node leads. Runs for the lifetime of the node.
+/// Sweeps periodically while this node leads. Runs while the node is unsealed.
 pub(crate) async fn sweep(serving: Arc<ServingHandle>) {
     let mut current: Option<CoreSweeper> = None;
     loop {

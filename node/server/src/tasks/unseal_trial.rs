@@ -1,8 +1,8 @@
-//! Periodically tests whether this node could auto-unseal after a restart.
+//! Periodically runs an *unseal trial*: a test of whether this node could auto-unseal after a restart.
 //!
-//! A serving node rarely needs its HSM, so an outage can go unnoticed until the node restarts and stays sealed. Every node therefore has the HSM decrypt the cluster's wrapped keys from time to time, as at startup, and reports the result. With multiple seals, each one is tested.
+//! A serving node rarely needs its HSM, so an outage can go unnoticed until the node restarts and stays sealed. Every node with auto-unseal therefore has the HSM decrypt the cluster's wrapped keys from time to time, as at startup, and reports the result. With multiple seals, each one is tested.
 //!
-//! A seal that responds but does not decrypt the keys has failed a proof: the node stops wrapping values until a trial passes.
+//! A seal that responds but does not decrypt the keys has *failed a proof*: the node stops seal-wrapping values until a trial passes.
 //!
 //! The login is not covered: while a session stays open, the PIN is not tested again.
 
@@ -30,7 +30,7 @@ const HEALTHY_TRIAL_INTERVAL: Duration = Duration::from_secs(60);
 /// The delay before the first trial, and after a failed one.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The result of the last trial.
+/// The result of the last trial. Its `why` fields hold the reason for a failure.
 pub(crate) type LastUnsealTrial = ArcSwapOption<UnsealCheck>;
 
 /// The last trial in which every seal was healthy.
@@ -112,6 +112,7 @@ pub(crate) async fn run(
     }
 }
 
+/// Builds the result of a trial that failed for `reason`, or passed. With several seals, also tests each one.
 async fn try_each_seal(
     hsm: &Hsm,
     bundle: &SealBundle,
@@ -145,7 +146,7 @@ async fn try_each_seal(
     }
 }
 
-/// Logs each result that differs from the previous trial's.
+/// Logs each result that differs from the previous trial's: such a result has held (`since_ms`) only since this trial (`tried_ms`).
 fn log_changes(trial: &UnsealCheck, is_first: bool) {
     if trial.since_ms == trial.tried_ms {
         match &trial.why {

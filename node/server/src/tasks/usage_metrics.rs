@@ -36,11 +36,11 @@ const MAX_COUNT_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) struct LeaderUsageCounts {
     /// The last count of leases and tokens.
     pub(crate) usage: ArcSwapOption<UsageCounts>,
-    /// The last collection of usage gauges.
+    /// The last collection of the more expensive usage gauges, which runs every `usage_gauge_period`.
     pub(crate) census: ArcSwapOption<DetailedUsageCounts>,
 }
 
-/// Runs the background work for metrics, for the lifetime of the node.
+/// Runs the background work for metrics while the node is unsealed.
 pub(crate) async fn run(
     serving: Arc<ServingHandle>,
     counts: Arc<LeaderUsageCounts>,
@@ -54,7 +54,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Refreshes the mount table. Route timers are dropped with their mount, which a follower without requests would otherwise keep in memory. Never returns.
+/// Refreshes the mount table. A mount's request metrics are dropped with the mount, and a follower without requests would otherwise keep a deleted mount in memory. Never returns.
 async fn follow_mounts(serving: &ServingHandle) {
     loop {
         tokio::time::sleep(MIN_COUNT_INTERVAL).await;
@@ -114,7 +114,7 @@ async fn refresh_usage(
     }
 }
 
-/// Keeps [`LeaderUsageCounts::census`] current. Never returns.
+/// Keeps [`LeaderUsageCounts::detailed_usage`] current. Never returns.
 async fn refresh_census(
     serving: &ServingHandle,
     counts: &LeaderUsageCounts,

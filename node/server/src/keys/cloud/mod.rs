@@ -1,9 +1,9 @@
 //! The [`RemoteKey`] of the cloud seals: AWS KMS, Google Cloud KMS or Azure Key Vault encrypts and decrypts the seal key.
 //!
 //! Invariants
-//! - Encryption uses the configured key and reports which key or version that was. Decryption uses the reported one.
-//! - A record is not authenticated, so it never selects a host, a region or a Google project.
-//! - Each operation ends within [`TIMEOUT`]. Every failure counts as transient, since a key can be enabled and a permission granted.
+//! - Encryption uses the configured key, and returns the name of that key or key version, which is stored with the ciphertext. Decryption uses the stored name.
+//! - The stored name is not authenticated, so it never selects a host, a region or a Google project.
+//! - Each operation ends within [`TIMEOUT`]. Every [`CloudKmsError`] counts as transient, since a key can be enabled and a permission granted.
 //! - Only the code of a service's error is shown, because its text can quote the request.
 
 mod aws;
@@ -80,7 +80,7 @@ impl CloudKmsKey {
         Self(Arc::clone(settings))
     }
 
-    /// Decrypts a data key that the same seal of Vault or OpenBao has wrapped. `key_id` is the one that it recorded.
+    /// Decrypts a data key that Vault or OpenBao has wrapped with the same type of seal. `key_id` is the key name that they stored with it.
     pub async fn decrypt_imported(
         &self,
         key_id: &str,
