@@ -61,10 +61,10 @@ pub struct CliClient {
     address: String,
     token: Option<Zeroizing<String>>,
     headers: HeaderMap,
-    /// Minimum time between two requests, from `VAULT_RATE_LIMIT`.
+    /// Minimum time between two requests, from `VAULT_RATE_LIMIT`. Transfers of files, streams and raw bytes ignore it.
     min_request_interval: Duration,
     last_sent_at: Option<Instant>,
-    /// Return [`CliRequestError::Preview`] instead of sending requests.
+    /// Return [`CliRequestError::Preview`] instead of sending requests. `download`, `upload_stream` and `post_bytes` ignore this, so their callers must check it.
     pub preview_only: bool,
     preview: RequestPreview,
 }

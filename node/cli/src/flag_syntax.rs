@@ -1,8 +1,8 @@
 //! Translates Vault-style flags into clap's form, and clap's messages back.
 //!
-//! A flag has one or two dashes, and its value follows `=` or is the next word. A boolean flag may be written `-name=false`. If a flag is repeated, the last one wins. Flags may come before or after positional arguments. Everything after `--` is positional, and so is a lone `-`, which stands for standard input.
+//! A flag has one or two dashes, and its value follows `=` or is the next word. A boolean flag may be written `-name=false`. If a flag that takes a single value is repeated, the last one wins. Flags may come before or after positional arguments. Everything after `--` is positional, and so is a lone `-`, which stands for standard input.
 //!
-//! Source: the rules of Go's `flag` package, except that it stops parsing flags at the first positional argument.
+//! Source: the rules of Go's `flag` package. Unlike Go, this does not stop parsing flags at the first positional argument.
 
 use clap::{Arg, ArgAction, Command};
 use strongroom_base::environment::parse_bool;

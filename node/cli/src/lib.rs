@@ -1,6 +1,6 @@
 //! Internal crate: the commands that only call a server, and the code that all commands share. The command table is in `node/bin`.
 //!
-//! The output follows that of Vault's and OpenBao's CLIs, and was compared with the real tool's.
+//! The output follows that of Vault's and OpenBao's CLIs.
 #![allow(missing_docs, reason = "an internal crate")]
 #![cfg_attr(
     test,

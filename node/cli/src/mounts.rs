@@ -124,6 +124,7 @@ impl MountOptionsArgs {
     }
 }
 
+// The arguments of `secrets enable` and `auth enable`.
 /// A mount to be.
 #[derive(Args)]
 pub(crate) struct EnableMountArgs {
@@ -212,6 +213,7 @@ fn merge_objects(mut base: Value, extra: Value) -> Value {
     base
 }
 
+// The arguments of `secrets tune` and `auth tune`.
 /// A mount to be changed.
 #[derive(Args)]
 pub(crate) struct TuneMountArgs {
@@ -268,6 +270,7 @@ pub(crate) fn send_tune(
     cx.print(&format!("Success! Tuned the {name} at: {path}/\n"))
 }
 
+// The arguments of `secrets disable` and `auth disable`.
 /// A mount that is to go.
 #[derive(Args)]
 pub(crate) struct DisableMountArgs {
@@ -294,6 +297,7 @@ pub(crate) fn disable(
     ))
 }
 
+// The arguments of `secrets move` and `auth move`.
 /// A mount that is to be elsewhere.
 #[derive(Args)]
 pub(crate) struct MoveMountArgs {
@@ -376,6 +380,7 @@ const MOUNT_FIELDS: &[&str] = &[
     "deprecation_status",
 ];
 
+/// The fields of a mount's `config` in structured output, in Vault's order.
 const CONFIG_FIELDS: &[&str] = &[
     "default_lease_ttl",
     "max_lease_ttl",

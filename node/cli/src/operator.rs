@@ -1,4 +1,4 @@
-//! The `operator seal`, `members`, `key-status` and `rotate` commands.
+//! The `operator seal`, `members`, `key-status` and `rotate` commands. `operator seal` seals the node; its subcommands manage the seal key and seal nothing.
 
 use clap::{Args, Subcommand};
 use http::Method;

@@ -1,4 +1,4 @@
-//! Renders results as tables, JSON and YAML, in the same layout as Vault's CLI.
+//! Renders results as tables, or as structured output (JSON and YAML), in the same layout as Vault's CLI.
 
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use serde_json::Value;

@@ -1,6 +1,6 @@
 //! `operator rotate-keys` and the older `operator rekey`: replace key shares, authorized by the existing ones.
 //!
-//! Both commands do the same, at the newer and the older API paths, so that each works with the servers whose own CLI has it.
+//! Both commands do the same. `rotate-keys` uses the newer paths under `sys/rotate/` and `rekey` the older ones, so that each also works with the Vault or OpenBao versions that have that command.
 
 use clap::{Args, ValueEnum};
 use http::Method;
@@ -121,7 +121,9 @@ struct RekeyArgs {
 struct RekeyFlavor {
     /// The command as the user types it after `operator`, for messages.
     command: String,
+    /// As in "No rekey is in progress".
     operation_noun: &'static str,
+    /// As in "Error canceling rekeying".
     operation_verb: &'static str,
     path_prefix: &'static str,
     backup_path: String,

@@ -3,7 +3,7 @@
 //! The input is pairs of node IDs, and the operator's shell commands that start and stop a node. All new nodes are started first, because autopilot promotes the nodes of a new version to voters only when there are enough of them. The old nodes are then retired one by one.
 //!
 //! Invariants
-//! - No node is stopped unless its successor is a voter and has just proved that it can unseal, and all remaining nodes are healthy.
+//! - A node is stopped only when its successor has just passed its restart check (with auto-unseal, that proves that it can unseal), and every node that is not being replaced is healthy. The successor must also be a voter, unless the old node is a permanent non-voter (`read-replica` in the autopilot state).
 //! - The cluster's membership is the only record of progress, so the same command resumes an interrupted run.
 
 use std::{
@@ -105,6 +105,7 @@ impl OperatorReplaceCommand {
         Ok(())
     }
 
+    /// Checks that `old` may be stopped and removed. Whether `new` can unseal is checked separately.
     fn check_can_retire(
         &self,
         members: &ReplacementMemberMap,
@@ -179,6 +180,7 @@ fn read_members(api: &mut CliClient) -> Result<ReplacementMemberMap, String> {
         .map_err(|error| error.to_string())
 }
 
+/// Fails unless `node` has joined and passes its restart check. A node that is unsealed manually passes without proving that it can unseal.
 fn check_can_unseal(api: &mut CliClient, node: &str) -> Result<(), String> {
     if !read_members(api)?.contains_key(node) {
         return Err(format!("{node} has not joined; check its log"));

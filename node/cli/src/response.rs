@@ -1,4 +1,6 @@
 //! Prints a server's response: one field, a table, or all of it as JSON or YAML.
+//!
+//! In this file, the envelope is the JSON object around a response's `data`. It has nothing to do with seal wrap.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -69,7 +71,7 @@ pub(crate) fn ordered_envelope(response: &Value) -> OrderedObject {
     fields
 }
 
-/// Whether the response has nothing to print. Vault treats a response without data or warnings as absent.
+/// Whether the response has no `data`, `warnings`, `auth` or `wrap_info`. Vault treats such a response as absent.
 pub(crate) fn is_empty(response: &Value) -> bool {
     ["data", "warnings", "auth", "wrap_info"]
         .iter()

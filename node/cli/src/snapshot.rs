@@ -139,7 +139,7 @@ impl SnapshotOutputFile {
         })
     }
 
-    /// Verifies the written snapshot, syncs it and renames it to its final name.
+    /// Verifies the written snapshot, syncs it and renames it to its final name. A special file is only flushed.
     pub fn commit(mut self) -> Result<(), String> {
         self.file.flush().map_err(|error| error.to_string())?;
         let Some(partial_path) = self.partial_path.clone() else {
@@ -421,6 +421,7 @@ struct SnapshotKeyCategory {
     size: u64,
 }
 
+/// Reads and verifies the whole snapshot, and counts its entries by category. `collector` records which seal keys their values need.
 fn count_keys(
     file: File,
     collector: &mut Collector,

@@ -257,6 +257,7 @@ impl RunCommand for TokenRenewCommand {
     }
 }
 
+// Values of `token revoke -mode`.
 /// What goes with a token that is revoked.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum TokenRevokeMode {

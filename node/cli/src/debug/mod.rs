@@ -1,8 +1,8 @@
 //! `debug`: collects a support bundle from one server.
 //!
 //! Invariants
-//! - Only the endpoints in [`PROBES`] and the log are read; none of them returns a secret.
-//! - Neither the command's arguments nor its environment are recorded, and every file passes through [`redact`].
+//! - Only the endpoints in [`POLLED_TARGETS`] and the log are read; none of them returns a stored secret.
+//! - Of the command's arguments and environment, only the server's address and the settings of the capture are recorded. Every file passes through [`redact`].
 //! - A target that fails is listed in `index.json`, and does not stop the others.
 
 mod output;
@@ -36,12 +36,13 @@ use super::{
 };
 use crate::flag_values::parse_duration;
 
-/// Size limit of each file in a bundle. A target that reaches it is no longer captured.
+/// A target is no longer captured once its file has reached this size.
 const MAX_FILE_BYTES: usize = 64 << 20;
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a wait checks for Ctrl-C.
 const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+// A kind of data to capture, as `-target` names it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 enum DebugTarget {
@@ -58,7 +59,7 @@ enum DebugTarget {
     Pprof,
 }
 
-/// A target that is polled.
+/// A target that is polled: everything but the log. Each poll appends one sample, a JSON object, to its file.
 struct DebugProbe {
     target: DebugTarget,
     file: &'static str,
@@ -306,7 +307,7 @@ impl DebugCommand {
     }
 }
 
-/// Whether a probe's file has reached [`MAX_FILE_BYTES`].
+/// Whether a polled target's file has reached [`MAX_FILE_BYTES`].
 #[derive(PartialEq, Eq)]
 enum SampleFileState {
     HasRoom,
@@ -314,7 +315,7 @@ enum SampleFileState {
 }
 
 impl DebugCapture {
-    /// Appends a sample to the probe's JSON array, which is left open.
+    /// Appends a sample to the JSON array of a polled target, which is left open.
     fn append_sample(&mut self, api: &mut CliClient, probe: &DebugProbe) -> SampleFileState {
         let mut sample = Map::new();
         for (field, path) in probe.endpoints {
@@ -348,6 +349,7 @@ impl DebugCapture {
 
 /// Reads an endpoint and returns the `data` of its response, or the whole response if it has no envelope.
 fn read_endpoint(api: &mut CliClient, path: &str) -> Result<Value, CliRequestError> {
+    // `sys/health` reports a node's state in its HTTP status. These parameters make it return 200 in every state.
     let status_parameters: &[&str] = match path {
         "sys/health" => &[
             "standbycode",

@@ -9,7 +9,7 @@ const REDACTED: &str = "[redacted]";
 const TOKEN_PREFIXES: [&str; 6] = ["hvs.", "hvb.", "hvr.", "s.", "b.", "r."];
 /// Minimum number of random characters after a token's prefix.
 const MIN_TOKEN_RANDOM_CHARS: usize = 24;
-/// A shorter custom token, such as a development server's `root`, is not redacted because it may also be an ordinary word.
+/// The command's own token is not redacted if it is shorter: a custom one, such as a development server's `root`, may also be an ordinary word.
 const MIN_CUSTOM_TOKEN_LEN: usize = 8;
 
 /// Redacts `own_token`, anything in the form of a token, and credentials in URLs.
@@ -27,7 +27,7 @@ pub(super) fn text(text: &str, own_token: Option<&str>) -> String {
     redacted
 }
 
-/// Truncates the path of each request in flight after its mount or endpoint, because the rest names a secret, a user or a token.
+/// Redacts the path of each request in flight, except for its first segment after `/v1/`, or the first two under `sys/` and `auth/`. The rest may name a secret, a user or a token.
 pub(super) fn request_paths(sample: &mut Map<String, Value>) {
     let requests = sample
         .get_mut(REQUESTS_FIELD)
@@ -45,7 +45,7 @@ pub(super) fn request_paths(sample: &mut Map<String, Value>) {
 
 fn is_token(word: &str) -> bool {
     let mut suffixes = TOKEN_PREFIXES.iter().filter_map(|prefix| {
-        // The current prefixes are distinctive enough to be found inside a word.
+        // The `hv` prefixes are distinctive enough to be found inside a word; the others count only at its start.
         let (before, rest) = word.split_once(prefix)?;
         if before.is_empty() || prefix.starts_with("hv") {
             Some(rest)

@@ -85,6 +85,7 @@ impl RunCommand for KvCommand {
     }
 }
 
+// The arguments that select a secret: `-mount` and the path.
 /// Which secret, as one types it.
 #[derive(Args)]
 struct KvPathArgs {

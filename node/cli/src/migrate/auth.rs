@@ -1,6 +1,6 @@
 //! Copies the settings and roles of auth methods. Values that a server never returns (passwords, secret IDs, keys) are reported instead.
 //!
-//! A role is copied completely or not at all. Settings and mappings apply to logins with any role, so if one of them fails to copy, logins at the auth method stay blocked.
+//! A new role is copied completely or not at all. Settings and mappings apply to logins with any role, so if one of them fails to copy, logins at the auth method stay blocked.
 
 use std::collections::BTreeSet;
 
@@ -129,7 +129,7 @@ impl ServerMigration {
         for path in layout.settings {
             let path = format!("{mount_path}{path}");
             let is_copied = self.migrate_item(&path, |this| this.copy_auth_config(mount, &path))?;
-            // These two methods accept no login without a configuration, so they need no block. An operator has to write a configuration that has a client secret.
+            // `jwt` and `oidc` accept no login without a configuration, so they need no block while the target has none. An operator has to write a configuration that has a client secret.
             let needs_config = matches!(kind, "jwt" | "oidc");
             if !is_copied && (!needs_config || self.target.read(&path)?.is_some()) {
                 self.keep_logins_blocked(mount_path, &format!("{path} was not fully migrated"));
@@ -186,6 +186,7 @@ impl ServerMigration {
             if source.paths.contains(&path) || lowercase.contains(&path) {
                 continue;
             }
+            // A token role matters only if a policy of the source may allow creating tokens with it.
             let create_path = path.replacen("/roles/", "/create/", 1);
             let mut rules = self.policies.rules.values().flatten();
             if !mount.is_token_store() || rules.any(|rule| rule.may_write(&create_path)) {
@@ -204,6 +205,7 @@ impl ServerMigration {
 
     fn adapt_for_target(&mut self, path: &str, source_fields: &MigratedFields) -> MigratedFields {
         let mut fields = source_fields.clone();
+        // A read returns some settings under two names, such as `policies` and `token_policies`. Only the `token_` one is written.
         let is_legacy_alias =
             |name: &str| name != "type" && source_fields.contains_key(&format!("token_{name}"));
         fields.retain(|name, _| !DERIVED_FIELDS.contains(&name.as_str()) && !is_legacy_alias(name));
@@ -280,6 +282,7 @@ impl ServerMigration {
         Ok(())
     }
 
+    /// Copies a role. If that fails, a new role is deleted again; for one that the target already had, logins stay blocked unless the source's clients cannot use it.
     fn migrate_role(&mut self, mount: &MigratedMount, path: &str) -> Result<(), MigrateError> {
         let is_new = self.target.read(path)?.is_none();
         let outcome = self.copy_role(mount, path);
@@ -366,6 +369,7 @@ impl ServerMigration {
         self.write_and_verify(path, settings)
     }
 
+    /// Reports the certificates that an `aws` method has registered, which are not copied, and copies its tidy settings.
     fn report_aws(&mut self, mount_path: &str) -> Result<(), MigrateError> {
         let certificates = self.list_source(&format!("{mount_path}config/certificates"))?;
         for name in certificates.unwrap_or_default() {

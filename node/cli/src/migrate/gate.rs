@@ -3,7 +3,7 @@
 //! The gate is an MFA login enforcement with a method in which no user is enrolled. It is stored on the target, so it outlasts an interrupted run. It destroys nothing, so passwords and secret IDs that an operator has set there survive it.
 //!
 //! Invariants
-//! - It closes for all migrated auth methods before the first write that can change access. A run that changes nothing does not close it.
+//! - It closes for all migrated auth methods before the first write that can change access. A run that changes nothing, or only KV secrets, does not close it.
 //! - It opens only at the end of a complete run, and not for the auth methods that must stay blocked.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +27,7 @@ pub(super) struct LoginGate {
 }
 
 impl LoginGate {
+    /// Registers an auth method of the target. After a new one, the next gated write closes the gate again, so that it covers that method too.
     pub(super) fn add_mount(&mut self, path: &str, accessor: &str) {
         // The token store has no logins.
         if path != TOKEN_STORE_PATH {

@@ -32,6 +32,7 @@ pub(super) struct MigratedIdentity {
     pub(super) name: String,
     /// The fields that are copied unchanged.
     pub(super) settings: MigratedFields,
+    /// It is an external group: an auth method sets its members at login.
     pub(super) is_external: bool,
     pub(super) is_disabled: bool,
     pub(super) aliases: Vec<MigratedAlias>,
@@ -85,7 +86,7 @@ impl MigratedIdentity {
         self.report_label().fold_case()
     }
 
-    /// Whether it is an entity as a login creates it automatically, which grants that login nothing.
+    /// Whether it is an entity that a login has created automatically and nobody has changed, so that it grants nothing.
     fn is_implicit_entity(&self) -> bool {
         let mut settings = self.settings.iter();
         self.kind == ENTITY_PATH

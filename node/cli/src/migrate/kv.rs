@@ -3,7 +3,7 @@
 //! Invariants
 //! - Versions keep their numbers, which clients pin. An unreadable version is written empty and then destroyed.
 //! - Each version is written with check-and-set, so none is written twice.
-//! - A secret whose versions on the target differ from the source's is not modified.
+//! - A secret is not modified if the target has a newer version than the source, or lacks the same data in a version that both have.
 
 use std::collections::BTreeMap;
 

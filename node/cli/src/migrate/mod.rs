@@ -4,8 +4,8 @@
 //! - The source is only read, with a token and TLS settings of its own: neither server sees the other's token.
 //! - No state is stored on this machine. Each step compares both servers and writes the differences, so running it again resumes.
 //! - No entity, group, alias, role or policy that the target had before a run is deleted.
-//! - Everything that is not migrated is in the report, by path and reason. The report never contains a secret's value.
-//! - No login gets more access on the target than on the source. Logins are blocked while a run changes anything (`gate.rs`). Afterward, a missing restriction fails closed: the role is omitted, the entity is disabled, or the auth method stays blocked.
+//! - An item that fails to copy is in the report, by path and reason, and so are the settings in `system.rs` that are never copied. The report never contains a secret's value.
+//! - No login gets more access on the target than on the source. Logins are blocked while a run changes anything but KV secrets (`gate.rs`). Afterward, a missing restriction fails closed: the role is omitted, the entity is disabled, or the auth method stays blocked.
 
 mod auth;
 mod gate;
@@ -134,9 +134,11 @@ impl RunCommand for MigrateCommand {
     }
 }
 
+/// The state of one run. The source is the Vault or OpenBao server; the target is the Strongroom server.
 struct ServerMigration {
     source: MigrationSource,
     target: MigrationClient,
+    /// `-resume` is set.
     is_resumed: bool,
     /// The source's auth methods that the target has too, by the source's accessor.
     auth_mounts: BTreeMap<String, MigratedMount>,
@@ -150,7 +152,7 @@ struct ServerMigration {
 }
 
 impl ServerMigration {
-    /// Returns the path of an item that both servers have and a new server does not. A resumed run has no conflicts.
+    /// Returns the path of an item that both servers have, other than the built-in ones. A resumed run has no conflicts.
     fn find_conflict(&mut self) -> Result<Option<String>, MigrateError> {
         let on_target = mounts::read_mounts(|path| self.target.read_required(path))?;
         let source = mounts::read_mounts(|path| self.source.read_required(path))?;

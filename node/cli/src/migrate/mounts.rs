@@ -68,7 +68,7 @@ impl MigratedMount {
             .is_some_and(|version| version == "2")
     }
 
-    /// Whether `other`, on the other server, has the same path and type.
+    /// Whether `other`, on the other server, has the same path, type and KV version.
     fn matches(&self, other: &Self) -> bool {
         self.path == other.path
             && self.kind == other.kind
@@ -166,7 +166,7 @@ impl ServerMigration {
             }
         }
 
-        // This follows the loop because the token store blocks all auth methods, which must be registered with the gate first.
+        // This follows the loop: a failure of the token store blocks all auth methods, which must be registered with the gate first.
         for path in untuned {
             let reason = format!("the tuning of {path} was not fully migrated");
             self.keep_logins_blocked(path, &reason);
@@ -174,7 +174,7 @@ impl ServerMigration {
         Ok(migrated)
     }
 
-    /// Sets `disable_upsert` on a transit mount, so that encryption cannot create a new key under the name of one that is not restored yet.
+    /// Sets `disable_upsert` on a transit mount, so that encryption cannot create a new key under the name of one that is not restored yet. Does nothing if the target has all of the source's keys and the source allows upserts.
     fn disable_upsert(&mut self, mount_path: &str, is_new: bool) -> Result<(), MigrateError> {
         let keys = format!("{mount_path}keys/");
         let config = format!("{mount_path}config/keys");

@@ -48,6 +48,7 @@ fn reachable_records<'a>(
 }
 
 impl ServerMigration {
+    /// Sets the `disabled` flag of every migrated entity: disabled if it is on the source or lacks a restriction on the target, and otherwise enabled.
     pub(super) fn disable_underrestricted_entities(
         &mut self,
         stores: &MigratedIdentityStores,
@@ -88,7 +89,7 @@ impl ServerMigration {
         Ok(())
     }
 
-    /// Finds the entities and groups that lack a policy, an MFA enforcement or members, and all members of those groups.
+    /// Finds the entities and groups that were not fully migrated or lack a policy or an MFA enforcement, and all members of those groups.
     fn find_missing_restrictions(
         &mut self,
         stores: &MigratedIdentityStores,
@@ -209,6 +210,7 @@ impl ServerMigration {
             .collect();
 
         for entity in stores.source.values() {
+            // With one alias, every login of the entity uses that alias and sets its metadata.
             if entity.aliases.len() <= 1 {
                 continue;
             }

@@ -12,7 +12,7 @@ pub(super) type MigratedIdMap = BTreeMap<String, String>;
 pub(super) struct MigratedPolicyRule {
     pub(super) path: String,
     capabilities: BTreeSet<String>,
-    /// The rule has `deny`, or constrains parameters or response wrapping.
+    /// The rule has `deny`, or a setting other than its capabilities, such as a constraint on parameters or response wrapping.
     pub(super) is_restriction: bool,
 }
 
@@ -108,7 +108,7 @@ impl MigratedPolicyRule {
     pub(super) fn is_broken_by_new_ids(&self, ids: &MigratedIdMap) -> bool {
         let path = self.normalized_path();
         let is_target_id = |word: &str| ids.values().any(|target_id| target_id == word);
-        // An ID that is written with escape sequences is not found in the text.
+        // If the parsed path still has a source ID, that was written with escape sequences, and `translate_ids` missed it.
         let quoted = format!("\"{}\"", self.path);
         if self.has_id_template_in_name()
             || translate_ids(&quoted, std::slice::from_ref(self), ids) != quoted
@@ -121,6 +121,7 @@ impl MigratedPolicyRule {
             return true;
         }
 
+        // The selector is the path segment where an endpoint takes an ID or an accessor.
         let is_identity_path = path.starts_with("identity/");
         let selector = if let Some(rest) = path.strip_prefix("sys/locked-users/") {
             Some(rest)
@@ -135,7 +136,7 @@ impl MigratedPolicyRule {
         let selector = selector.and_then(|rest| rest.split('/').next());
         let selector = selector.unwrap_or_default().trim_end_matches('*');
 
-        // Any other selector is the prefix of an ID, an ID in metadata, or an ID of another namespace.
+        // Any other selector cannot be translated: it is the prefix of an ID, an ID in metadata, or an ID of another namespace.
         !(matches!(selector, "" | "+")
             || is_target_id(selector)
             || selector.strip_prefix("{{").is_some_and(is_id_template)

@@ -47,7 +47,7 @@ impl ServerMigration {
         }
     }
 
-    /// Copies a role or a policy. A new one is copied completely or not at all; one that an operator has written in its place is not deleted.
+    /// Copies a role or a policy. A new one is copied completely or not at all; one that the target already had is never deleted.
     pub(super) fn write_all_or_nothing(
         &mut self,
         path: &str,
@@ -135,6 +135,7 @@ fn values_match(left: &Value, right: &Value) -> bool {
         || ((left.is_f64() || right.is_f64()) && left.as_f64() == right.as_f64())
 }
 
+/// Whether a setting is null, false, 0 or empty.
 pub(super) fn is_unset(value: &Value) -> bool {
     match value {
         Value::Null => true,

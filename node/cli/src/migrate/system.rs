@@ -95,7 +95,7 @@ impl ServerMigration {
         let config = self.try_or_report(QUOTA_CONFIG_PATH, |this| {
             this.source.read(QUOTA_CONFIG_PATH)
         })?;
-        // A namespace has no quotas.
+        // Skip the global quota configuration if either server has none, as in a namespace.
         if let Some(config) = config.flatten()
             && self.target.read(QUOTA_CONFIG_PATH)?.is_some()
         {
@@ -157,7 +157,7 @@ impl ServerMigration {
         ))
     }
 
-    /// Keeps the logins blocked that could exceed a quota that was not migrated.
+    /// Keeps the logins blocked that could exceed a quota that was not migrated. `scope` is the quota's `path` setting: what it applies to.
     fn keep_logins_blocked_for_quota(
         &mut self,
         path: &str,

@@ -1,4 +1,4 @@
-//! An external token helper: the program that `token_helper` in `~/.vault` names. It is run with the argument `get` or `store`.
+//! An external token helper: the program that `token_helper` names in the CLI's configuration file, which is `~/.vault`, `~/.bao` or `VAULT_CONFIG_PATH`. It is run with the argument `get` or `store`.
 //!
 //! Invariant: once a helper is configured, any problem with it is an error. The token is never written to `~/.vault-token` instead.
 
