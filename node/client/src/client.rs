@@ -1,7 +1,7 @@
 //! The HTTP client: adds deadlines, redirects and retries to the transport.
 //!
 //! Invariants
-//! - Every request completes or fails by its deadline. A response body is at most [`MAX_BODY_BYTES`](crate::limits::MAX_BODY_BYTES) bytes.
+//! - Every request of [`HttpClient::send`] completes or fails by its deadline, and its response body is at most [`MAX_BODY_BYTES`](crate::limits::MAX_BODY_BYTES) bytes. Streamed bodies (`transfer.rs`) have neither limit.
 //! - A redirect from HTTPS to HTTP is never followed, because it would expose the token and the body.
 //! - A request that may have been executed is not sent again, unless it is a read.
 

@@ -5,7 +5,7 @@ use std::{error::Error, io};
 use super::{ClientTlsError, tls};
 use crate::limits::{MAX_BODY_BYTES, MAX_REDIRECTS};
 
-/// A request failed without a response. After `Interrupted`, `Timeout` and `ResponseTooLarge` the server may have executed the request.
+/// A request failed without a usable response. After `Interrupted`, `Timeout`, `ResponseTooLarge` and `FileIo` the server may have executed the request.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpClientError {
     /// The address is not an absolute HTTP or HTTPS URL.

@@ -37,7 +37,7 @@ impl std::fmt::Debug for PemSource {
 pub struct ClientTlsSettings {
     /// Trusted CA certificates. The system's are used if neither this nor `ca_dir` is set.
     pub ca: Option<PemSource>,
-    /// Directory of PEM files with trusted CA certificates.
+    /// Directory of PEM files with trusted CA certificates. Ignored if `ca` is set.
     pub ca_dir: Option<PathBuf>,
     /// Certificate chain and key of the client.
     pub client_identity: Option<(PemSource, PemSource)>,
@@ -103,7 +103,7 @@ impl ClientTlsSettings {
         Ok(settings)
     }
 
-    /// Checks the CA, the server name and the client identity, so that errors surface before the first connection.
+    /// Checks `ca` (but not `ca_dir`), the server name and the client identity, so that errors surface before the first connection.
     ///
     /// # Errors
     /// The first setting that is unreadable or invalid.
