@@ -57,7 +57,7 @@ settings! {
     UI: bool = Setting::new("ui", false).env("UI");
 }
 
-/// Parses and validates all settings. Returns `None` only after reporting an error.
+/// Parses and validates all settings. Returns `None` only after reporting an error. A returned configuration is valid only if `report` has no errors.
 pub(super) fn build_config(
     entries: Vec<ConfigEntry>,
     environment: &Environment,
@@ -158,7 +158,7 @@ pub(super) fn build_config(
     })
 }
 
-/// Reads `API_ADDR` from the environment under its legacy names.
+/// Reads `api_addr` from its legacy environment variables.
 fn legacy_api_addr(environment: &Environment) -> Option<WithOrigin<String>> {
     let mut names = ["REDIRECT_ADDR", "ADVERTISE_ADDR"].into_iter();
     let (name, value) = names.find_map(|name| environment.find_prefixed(name))?;

@@ -1,5 +1,7 @@
 //! Parsing that the stanzas of the cloud seals share.
 //!
+//! The credential chain is the list of sources in which a cloud's client looks for credentials. It reads environment variables, so a stanza's credentials are passed to it as overrides of those; the process's environment is not changed.
+//!
 //! Invariants
 //! - No message contains a secret.
 //! - Key names are validated here, so that they are safe to use in a URL.
@@ -15,12 +17,13 @@ use crate::{
     seal_reader::{SealStanzaReader, read_secret_file},
 };
 
-/// Maximum length of a key's full name. With the key's version, it must fit in the 255 bytes of a seal record.
+/// Maximum length of a key's full name. With the key's version, it must fit in the 255 bytes that the stored seal configuration allows.
 const MAX_KEY_NAME_BYTES: usize = 220;
 
 /// Reads the settings of a cloud seal.
 pub(super) struct CloudSealReader<'a> {
     pub(super) reader: SealStanzaReader<'a>,
+    /// Becomes [`CloudSealConfig::variables`].
     variables: Vec<(&'static str, Option<Secret>)>,
     initial_error_count: usize,
 }
@@ -95,7 +98,7 @@ impl<'a> CloudSealReader<'a> {
             .extend(value.map(|value| (name, Some(value.into()))));
     }
 
-    /// Hides process environment variables from the credential chain. A value from an earlier [`Self::set_variable`] stays visible.
+    /// Hides process environment variables from the credential chain. A value from an earlier [`Self::override_variable`] stays visible.
     pub(super) fn hide_variables(&mut self, names: &[&'static str]) {
         self.variables
             .extend(names.iter().map(|name| (*name, None)));
@@ -126,7 +129,7 @@ impl<'a> CloudSealReader<'a> {
         Some(text)
     }
 
-    /// Returns `None` if an error was reported. `ignored` lists Vault's settings that have no effect, with the reasons.
+    /// Returns `None` if an error was reported for this stanza. `ignored` lists Vault's settings that have no effect, with the reasons.
     pub(super) fn finish(
         mut self,
         key: CloudSealKey,

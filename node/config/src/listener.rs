@@ -242,7 +242,7 @@ enum Reachability {
     Network,
 }
 
-/// Parses the remaining settings of `section` into a listener at `address` without TLS.
+/// Parses the remaining settings of `section` into a listener at `address`. The result has no TLS, and `address` as its cluster address; a TCP listener replaces both.
 fn parse_http_settings(
     mut section: ConfigSection,
     address: SocketAddr,
@@ -681,7 +681,7 @@ fn take_client_auth(
         }
         (_, None) if client_certs_disabled => TlsClientAuth::Off,
         (Some(ca), None) if verify_if_given.is_none() => {
-            // Version 0.2.0 verified client certificates in this case, which may have blocked some roles of the cert auth method on this listener.
+            // Warn, because version 0.2.0 did verify client certificates in this case. An operator may rely on that to block some roles of the cert auth method on this listener.
             let message = "tls_client_ca_file alone has no effect; to reject certificates of \
                 other CAs, set tls_verify_client_cert_if_given or \
                 tls_require_and_verify_client_cert";

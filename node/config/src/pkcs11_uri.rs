@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - An unknown attribute is an error, because it could be the one that distinguishes two tokens.
-//! - No message contains any part of the URI, which may include the PIN.
+//! - No message quotes the URI, which may include the PIN. Only the paths in `module-path` and `pin-source` can appear, in errors about those files.
 //!
 //! Source: RFC 7512.
 

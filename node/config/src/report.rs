@@ -1,6 +1,6 @@
 //! Errors and warnings about a configuration, with their locations.
 //!
-//! Invariant: messages contain only keys and locations, never a value that may be secret.
+//! Invariant: a message never contains a value that may be secret. It may quote other values, such as paths and addresses.
 
 use std::{fmt, sync::Arc};
 

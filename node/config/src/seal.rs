@@ -11,7 +11,7 @@ use super::{
 };
 use super::{pkcs11_seal, pkcs11_settings::LIB};
 
-/// Parses one `seal` stanza. `data_dir` is the directory for the PIN guard.
+/// Parses one `seal` stanza of the type `seal_type`. `data_dir` is the directory for the PIN guard; without it, a PKCS#11 seal yields `None` and no error of its own.
 pub(super) fn parse_by_type(
     label: &str,
     section: ConfigSection,

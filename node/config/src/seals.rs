@@ -44,6 +44,7 @@ pub struct SealStanzas {
     pub first: NamedSealSettings,
     /// The other enabled seals by priority, then the disabled ones.
     pub(super) others: Vec<NamedSealSettings>,
+    /// See [`crate::ServerConfig::break_glass`].
     pub break_glass: bool,
 }
 
@@ -73,7 +74,7 @@ struct ParsedSealStanza {
     origin: SettingOrigin,
 }
 
-/// Returns `None` if an error was reported. `data_dir` is the directory for the PIN guards.
+/// Returns `None` if a stanza cannot be parsed; errors in their combination are only added to `report`. `data_dir` is the directory for the PIN guards.
 pub(super) fn parse_stanzas(
     top: &mut ConfigSection,
     data_dir: Option<&Path>,
@@ -107,7 +108,7 @@ pub(super) fn parse_stanzas(
     let mut named = stanzas.into_iter().map(|stanza| stanza.named).peekable();
     let first = match named.next_if(|named| !named.disabled) {
         Some(first) => first,
-        // All stanzas are disabled, so any environment variables refer to the old seal.
+        // All stanzas are disabled: this is a migration to the Shamir seal. Any environment variables refer to the old seal.
         None if named.peek().is_some() => with_default_name(SealSettings::Shamir),
         None => with_default_name(from_environment(top, data_dir, report)?),
     };

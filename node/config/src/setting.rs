@@ -8,7 +8,7 @@
 pub(super) struct Setting<T = DefaultDescription> {
     pub(super) key: &'static str,
     pub(super) default: T,
-    /// The environment variable, without the prefix.
+    /// The environment variable, without its prefix: `STRONGROOM_`, `VAULT_` or `BAO_`.
     pub(super) variable: Option<&'static str>,
     /// Variables without a prefix, such as a cloud provider's own. They take precedence over `variable`.
     pub(super) unprefixed_variables: &'static [&'static str],
@@ -82,7 +82,7 @@ impl<T: Copy> Setting<T> {
     }
 }
 
-/// Declares a constant for each setting, and for tests a function `$table` that lists them. A setting's comment is its help text.
+/// Declares a constant for each setting, and for tests a function `$table` that lists them. A setting's doc comment is its description in the reference page.
 macro_rules! settings {
     ($table:ident: $($(#[doc = $help:literal])+ $name:ident $(: $type:ty)? = $setting:expr;)+) => {
         $($(#[doc = $help])+ pub(super) const $name: Setting$(<$type>)? = $setting;)+

@@ -464,6 +464,7 @@ fn parse_retry_join(mut section: ConfigSection, report: &mut ConfigReport) -> Op
     if report.errors.len() > initial_error_count {
         return None;
     }
+    // Nodes that are found in DNS are contacted by IP address. By default, their certificates are verified against the DNS name.
     if let Some(RetryJoinTarget::AutoJoin { provider, .. }) = &target
         && let AutoJoinProvider::Dns(name) = &**provider
     {

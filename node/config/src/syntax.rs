@@ -4,7 +4,7 @@
 //!
 //! Invariants
 //! - Any input yields entries or errors, never a panic.
-//! - Strings are zeroized on drop, since one of them may be the PIN.
+//! - String and number values are zeroized on drop, since one of them may be the PIN.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -106,7 +106,7 @@ pub(super) fn parse(source: &ConfigSource<'_>, report: &mut ConfigReport) -> Vec
     }
 }
 
-/// Converts the parser's tree. Numbers, `$${` and objects keep the meaning that they have in HCL 2, for which existing files were written.
+/// Converts the tree of the HCL 1 parser. Numbers, `$${` and objects get the meaning that they have in HCL 2, for which existing files were written.
 struct HclTreeConverter<'a, 's> {
     source: &'a ConfigSource<'s>,
     report: &'a mut ConfigReport,

@@ -106,7 +106,7 @@ pub(super) fn parse_stanza(top: &mut ConfigSection, report: &mut ConfigReport) -
     telemetry
 }
 
-/// Version 0.1.0 starts with any value of these settings, so an invalid one is only a warning.
+/// Version 0.1.0 accepted any value for these settings, so an invalid one is only a warning: an upgrade must not stop a node from starting.
 fn take_usage_gauges(
     section: &mut ConfigSection,
     telemetry: &mut TelemetryConfig,

@@ -47,7 +47,7 @@ settings! {
 /// The settings of `seal "transit"`.
 #[derive(Debug, PartialEq)]
 pub struct TransitSealConfig {
-    /// `https://host:port`.
+    /// The transit server's `https://` or `http://` URL, without a trailing slash.
     pub address: String,
     pub token: TransitSealToken,
     /// Name of the key.

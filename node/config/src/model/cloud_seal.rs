@@ -10,7 +10,7 @@ pub struct CloudSealConfig {
     pub key: CloudSealKey,
     /// Overrides the service's URL. Has no trailing slash.
     pub endpoint: Option<String>,
-    /// The stanza's credentials, as the variables that the credential chains read. `None` hides the process's variable.
+    /// The stanza's credentials, as overrides of the environment variables in which the cloud's client looks for credentials (its credential chain). `None` hides the process's variable. The first entry for a name wins.
     pub variables: Vec<(&'static str, Option<Secret>)>,
 }
 
@@ -22,6 +22,7 @@ pub enum CloudSealKey {
 }
 
 impl CloudSealConfig {
+    /// The service that encrypts the seal key.
     pub fn kind(&self) -> KeyProtectorKind {
         match self.key {
             CloudSealKey::Aws(_) => KeyProtectorKind::AwsKms,

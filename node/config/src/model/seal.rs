@@ -69,15 +69,15 @@ pub struct HsmSeal {
     pub lib: PathBuf,
     /// A string to pass to `C_Initialize`.
     pub module_parameters: Option<String>,
-    /// Slot number. At least one of slot, token label and serial is set.
+    /// PKCS#11 slot number. At least one of slot, token label and serial is set.
     pub slot: Option<u64>,
-    /// Label of the token.
+    /// Label of the PKCS#11 token.
     pub token_label: Option<String>,
     /// Further attributes that the token must report.
     pub token_filter: TokenFilter,
     /// The user PIN; not empty.
     pub pin: Zeroizing<String>,
-    /// Label of the key.
+    /// `CKA_LABEL` of the seal key.
     pub key_label: String,
     /// `CKA_ID` of the key.
     pub key_id: Option<Vec<u8>>,

@@ -56,7 +56,7 @@ pub struct RetryJoin {
 /// The nodes that a `retry_join` block refers to.
 #[derive(Clone, Debug)]
 pub enum RetryJoinTarget {
-    /// `leader_api_addr`: `scheme://host:port` of one node's client port.
+    /// `leader_api_addr`: the API address of one node, as `scheme://host:port` with an optional path.
     LeaderApiAddr(String),
     /// `auto_join`: the nodes that the provider lists each time it is queried.
     AutoJoin {
