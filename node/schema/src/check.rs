@@ -1,4 +1,4 @@
-//! Compares the schema of the sources with the files of the feature levels.
+//! Compares the schema of the sources with the level files: `level-N.txt` declares how feature level N differs from the one before.
 
 use std::collections::BTreeMap;
 
@@ -110,6 +110,7 @@ fn rule_violation(
         return None;
     }
 
+    // The flags that `json.rs` writes: `default` (may be absent when read), `omitted` (has `skip_serializing_if`) and `read-only` (never written).
     let has = |flag| {
         declaration
             .value
@@ -129,6 +130,7 @@ fn rule_violation(
     }
 }
 
+/// The item that contains `item`: `.a` for `.a.b`.
 fn parent_item(item: &str) -> &str {
     item.rsplit_once(['.', ':'])
         .map_or("", |(parent, _)| parent)

@@ -11,8 +11,7 @@ use crate::{
     workspace::{DefinitionBody, ItemDefinition, ParsedWorkspace},
 };
 
-/// serde options whose effect the schema shows. `record::decode` cannot find unknown fields behind `flatten`, `untagged` or `tag`, and
-/// would refuse what `skip_deserializing` writes.
+/// serde options whose effect the schema shows. Others are rejected: the strict decoder of records (`api/kit/src/record.rs`) cannot find unknown fields behind `flatten`, `untagged` or `tag`, and would refuse what `skip_deserializing` writes.
 const SUPPORTED_SERDE_OPTIONS: &[&str] = &[
     "alias",
     "default",
@@ -45,6 +44,7 @@ pub(crate) fn extract(
         nested: Vec::new(),
     };
 
+    // First the types that declare a storage folder, then all other types that are stored or sent between nodes.
     let mut stored_records = Vec::new();
     for folder in &workspace.definitions {
         let Some((record, mut items)) = stored_record(workspace, folder)? else {
@@ -90,7 +90,7 @@ pub(crate) fn contains(definitions: &[&ItemDefinition], target: &ItemDefinition)
         .any(|candidate| ptr::eq(*candidate, target))
 }
 
-/// If `folder` is the `FOLDER` constant of an `impl StoredRecord` (`Kept` in earlier releases) or `impl Storable`, returns the type, and items for its folder and seal wrap.
+/// If `folder_constant` is the `FOLDER` of an `impl StoredRecord` (`Kept` in earlier releases) or `impl Storable`, returns the type, and two items: `folder`, its storage folder, and `wrapped`, whether it is seal-wrapped.
 fn stored_record<'w>(
     workspace: &'w ParsedWorkspace,
     folder: &ItemDefinition,

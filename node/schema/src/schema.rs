@@ -68,7 +68,7 @@ pub(crate) struct LevelDeclaration<'t> {
     pub(crate) value: &'t str,
 }
 
-/// Parses the file of a level. A `feature:` or `compatible:` line applies to all sections up to the next one.
+/// Parses the file of a level. A `feature:` or `compatible:` line applies to all sections up to the next such line.
 pub(crate) fn parse_declarations(text: &str) -> Result<Vec<LevelDeclaration<'_>>, String> {
     let mut gate = CompatibilityGate::None;
     let mut section = None;

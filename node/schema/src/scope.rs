@@ -1,12 +1,10 @@
-//! What belongs to the schema. Most of it is found by the rules at the top; the lists below add what they miss and exclude what they
-//! find wrongly. An exclusion cannot hide anything of an existing level: that is then reported as removed.
+//! What belongs to the schema. Most of it is found by the rules at the top; the lists below add what the rules miss and exclude what they find wrongly. An exclusion cannot hide an item that a level file declares: the item is then reported as removed.
 //!
-//! An entry of a list is a path prefix, or `CRATE NAME`. `CRATE` is the last part of the crate's directory or a name in [`OWNERS`], and `NAME` may be
-//! `Type::name`.
+//! An entry of a list is a path prefix, or `CRATE NAME`. `CRATE` is the last part of the crate's directory, or the part before any `/` of a name in [`SECTION_OWNERS`]. `NAME` may be `Type::name`.
 
 /// Workspace members that are not part of the server.
 pub(crate) const NOT_PRODUCT: &[&str] = &["jepsen-tests", "node/schema"];
-/// The crate, or crate and component, under which the level files list the formats of a path.
+/// Pairs of a path prefix and the crate, or crate and engine, under which the level files list its formats.
 pub(crate) const OWNERS: &[(&str, &str)] = &[
     ("api/cloud/", "methods"),
     ("api/core/", "api"),
@@ -16,7 +14,7 @@ pub(crate) const OWNERS: &[(&str, &str)] = &[
 ];
 /// Crates in which each top-level module is an engine or auth method with storage of its own.
 pub(crate) const COLLECTIONS: &[&str] = &["engines", "methods"];
-/// Methods of `Endpoints` whose handler gets data that was stored with a token or a lease.
+/// Methods of `Endpoints` that register a handler which gets data that was stored with a token or a lease.
 pub(crate) const HANDLERS: &[&str] = &[
     "on_lease_renewal",
     "on_lease_revocation",
@@ -30,11 +28,11 @@ pub(crate) const HANDLERS: &[&str] = &[
 ];
 /// A constant with one of these words in its name is part of a format.
 pub(crate) const CONSTANT_NAMES: &[&str] = &["ALPN", "FORMAT", "MAGIC", "PROTOCOL", "VERSION"];
-/// So is a constant with a string that starts like this: storage paths, and headers between nodes.
+/// A constant whose string starts with one of these is part of a format: storage paths, and headers between nodes.
 pub(crate) const CONSTANT_PREFIXES: &[&str] = &["core/", "sys/", "x-strongroom-"];
 /// A function with one of these names is a hand-written encoding.
 pub(crate) const ENCODER_NAMES: &[&str] = &["decode", "deserialize", "encode", "serialize"];
-/// So is a function that calls one of these.
+/// A function that calls one of these is a hand-written encoding.
 pub(crate) const BYTE_CONVERSIONS: &[&str] = &[
     "from_be_bytes",
     "from_le_bytes",
@@ -44,7 +42,7 @@ pub(crate) const BYTE_CONVERSIONS: &[&str] = &[
     "to_be_bytes",
     "to_le_bytes",
 ];
-/// Options that change the table files, which travel in Raft snapshots. Those that are not set have the defaults of the locked version.
+/// RocksDB options that change its table files, which are sent in Raft snapshots. Those that are not set have the defaults of the version in `Cargo.lock`.
 pub(crate) const ROCKSDB_OPTIONS: &[&str] = &[
     "set_checksum_type",
     "set_comparator",
@@ -56,14 +54,14 @@ pub(crate) const ROCKSDB_OPTIONS: &[&str] = &[
     "set_ribbon_filter",
 ];
 
-/// Nothing in these paths is written to storage or sent to another node.
+/// Nothing in these paths defines a format that must stay compatible between releases.
 pub(crate) const EXCLUDED: &[&str] = &[
     "api/kit/src/testing.rs",
     "node/bin/",
     "node/cli/",
     "node/config/",
     "raft/src/process/",
-    // Read-only types for the data of commit effacab. Its fixtures pin them.
+    // Read-only types for format 0, the data of commit effacab. Test fixtures pin them.
     "api/core/src/format0/",
     "raft/src/disk/format0/",
     // The formats of Vault and OpenBao, and what `operator import` sends to a server of its own version.
@@ -71,14 +69,14 @@ pub(crate) const EXCLUDED: &[&str] = &[
     "api/core/src/state/import/item.rs",
     "api/core/src/state/import/credentials.rs",
     "node/import/",
-    // Spoken between a server and its own child process.
+    // The protocol between a server and its own HSM helper process.
     "seal/src/pkcs11/helper/",
 ];
 
 /// Types that derive only one of `Serialize` and `Deserialize`, and are stored or sent between nodes.
 pub(crate) const JSON: &[&str] = &["raft IdentityFileVersion"];
 
-/// Types that derive both, and are neither stored nor sent between nodes.
+/// Types that derive both `Serialize` and `Deserialize`, and are neither stored nor sent between nodes.
 pub(crate) const NOT_STORED: &[&str] = &[
     // Requests, responses and values in memory.
     "api NamespaceUnlockKey",
@@ -105,7 +103,7 @@ pub(crate) const NOT_STORED: &[&str] = &[
     "seal/src/pkcs11/keys/managed/",
 ];
 
-/// More constants that are part of a format.
+/// Constants that are part of a format, although the rules do not find them.
 pub(crate) const CONSTANTS: &[&str] = &[
     "api REVOCATION_RETRY_TAG",
     "api BATCH_PREFIX",
@@ -146,7 +144,7 @@ pub(crate) const NOT_CONSTANTS: &[&str] = &[
     "api/console/",
     "api/core/src/sys/diagnostics/metrics.rs",
     "api/core/src/sys/diagnostics/monitor.rs",
-    // Versions of other things than a format.
+    // Versions of something other than a format.
     "api UNREADABLE_VERSION",
     "engines ECDSA_VERSION_CACHE",
     "methods COMPUTE_API_VERSION",
@@ -159,7 +157,7 @@ pub(crate) const NOT_CONSTANTS: &[&str] = &[
     "api/engines/src/transit/certificates.rs",
 ];
 
-/// More functions that decide stored bytes or storage paths.
+/// Functions that determine stored bytes or storage paths, although the rules do not find them.
 pub(crate) const ENCODINGS: &[&str] = &[
     // Storage paths.
     "api PendingRevocation::queue_path",
@@ -242,10 +240,10 @@ pub(crate) const NOT_ENCODINGS: &[&str] = &[
     "seal/src/inspect.rs",
 ];
 
-/// The list that also gets the name in every `Endpoints::new`.
+/// The entry of [`WORD_LISTS`] that also gets the mount type in every `Endpoints::new`.
 pub(crate) const MOUNT_TYPES: &str = "mount types and options";
 
-/// Lists of names that are stored as strings, and the functions and constants whose one-word string literals they are.
+/// Lists of names that are stored as strings. Each has a title, and the functions and constants whose one-word string literals are its names.
 pub(crate) const WORDS: &[(&str, &[&str])] = &[
     (
         MOUNT_TYPES,

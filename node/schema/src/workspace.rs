@@ -35,7 +35,7 @@ pub(crate) struct ItemDefinition {
     pub(crate) body: DefinitionBody,
     pub(crate) attributes: Vec<Attribute>,
     pub(crate) location: DefinitionLocation,
-    /// The type of the `impl` block that it is in.
+    /// The path of the type whose `impl` block it is in.
     pub(crate) owner: Option<Vec<String>>,
     /// The trait of that block; empty if there is none.
     pub(crate) trait_name: String,
@@ -50,7 +50,7 @@ pub(crate) struct DefinitionLocation {
 }
 
 impl DefinitionLocation {
-    /// The entry of [`scope::OWNERS`] for the file, or else the crate's directory.
+    /// The entry of [`scope::SECTION_OWNERS`] for the file, or else the last part of the crate's directory.
     fn owner(&self) -> &str {
         let listed = scope::OWNERS
             .iter()
@@ -88,7 +88,7 @@ impl ItemDefinition {
         }
     }
 
-    /// The crate, with the engine or auth method if the crate has several.
+    /// The crate's name in the level files, with the engine or auth method if the crate has several: `engines/transit`.
     pub(crate) fn component(&self) -> String {
         let owner = self.location.owner();
         match self.location.module.get(1) {
@@ -227,7 +227,7 @@ impl ParsedWorkspace {
             }
         }
 
-        // An item that is declared inside a function counts as an item of its module, unless the module has one of the same name.
+        // An item that is declared inside a function counts as an item of its module. If the module has one of the same name, paths resolve to that one.
         let mut local = LocalItemCollector::default();
         for definition in self.definitions.iter().skip(first) {
             if let DefinitionBody::Fn(_, block) = &definition.body
