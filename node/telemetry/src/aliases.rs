@@ -8,7 +8,7 @@ struct MetricAlias {
     source: &'static str,
     name: &'static str,
     help: &'static str,
-    /// For [`COUNTER_ALIASES`]: only series with this label value are included.
+    /// For [`COUNTER_ALIASES`]: only series that have a label with this value are included.
     label_value: Option<&'static str>,
 }
 
@@ -115,7 +115,7 @@ const RENAMED_METRICS: &[MetricAlias] = &[
     ),
 ];
 
-/// Old and new label names and values for the series of [`RENAMED_METRICS`].
+/// Pairs of old and new label names, and of old and new label values, for the series of [`RENAMED_METRICS`].
 const RENAMED_LABELS: &[(&str, &str)] = &[
     ("why", "reason"),
     ("strangers", "unauthenticated_requests"),

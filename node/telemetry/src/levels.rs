@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tracing::Level;
 use tracing_subscriber::{EnvFilter, reload};
 
-/// Loggers that have their own level. The first covers all other Strongroom crates.
+/// Loggers that have their own level. The first covers all other Strongroom crates; `strongroom_api` also covers `strongroom_core`.
 const LOGGERS: [&str; 4] = [
     "strongroom",
     "strongroom_api",
@@ -39,14 +39,14 @@ pub(super) fn monitor_filter() -> EnvFilter {
 }
 
 fn build_filter(configured: Level, current: &[Level; LOGGERS.len()]) -> EnvFilter {
-    // Libraries log one level less verbosely, or their output would dominate an info log.
+    // Below `warn`, libraries log one level less verbosely, or their output would dominate the log.
     let library_level = match configured.as_str() {
         "TRACE" => "debug",
         "DEBUG" => "info",
         "ERROR" => "error",
         _ => "warn",
     };
-    // Two libraries are too noisy. cryptoki logs an error for every mechanism that it has no name for. openraft warns about every missed heartbeat, which the transport already reports once. It also logs an error for every membership change that another one overtook, although the change is planned again, and for every message that arrives after it has stopped, even in a graceful shutdown. The reason why it stopped is still logged.
+    // Two libraries are too noisy. cryptoki logs an error for every mechanism that it has no name for. openraft warns about every missed heartbeat, which the transport already reports once. It also logs an error for every membership change that conflicts with another one, although the change is planned again, and for every message that arrives after it has stopped, even in a graceful shutdown. The reason why it stopped is still logged.
     let mut directives = format!(
         "{library_level},cryptoki::mechanism=off,openraft=error,openraft::raft=off,\
          openraft::core::heartbeat=off,openraft::core::sm::handle=off"

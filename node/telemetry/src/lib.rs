@@ -35,7 +35,7 @@ const METRICS_INTERVAL: Duration = Duration::from_secs(10);
 /// The metrics of the whole process.
 pub static REGISTRY: LazyLock<MetricsRegistry> = LazyLock::new(MetricsRegistry::default);
 
-/// A current value with its help text.
+/// A value that is read when metrics are requested, instead of being recorded, with its help text.
 pub struct GaugeSample {
     pub series: MetricSeries,
     pub value: f64,

@@ -3,8 +3,8 @@
 //! Invariants
 //! - Recording through a handle takes no lock and does not allocate.
 //! - A name has at most [`MAX_SERIES_PER_NAME`] series, plus one overflow series for all further labels, so that labels for mounts or namespaces cannot crowd out other metrics.
-//! - Route timers have a mount's path in their names. There are at most [`MAX_ROUTE_TIMERS`], plus one overflow timer for each operation. A timer without a live handle is dropped at the end of an interval.
-//! - The number of series is bounded by [`MAX_SERIES`]. Further series are not recorded.
+//! - A route timer measures one operation on one mount, and has the mount's path in its name. There are at most [`MAX_ROUTE_TIMERS`], plus one overflow timer for each operation. A timer without a live handle is dropped at the end of an interval.
+//! - Once a metric type has [`MAX_SERIES`] series, further ones are not recorded, except for route timers.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -211,6 +211,7 @@ pub struct MetricsSnapshot {
     pub timestamp_ms: u64,
     pub counters: BTreeMap<MetricSeries, u64>,
     pub gauges: BTreeMap<MetricSeries, f64>,
+    /// Exported as histograms, or as summaries under Vault's names.
     pub distributions: BTreeMap<MetricSeries, HistogramSnapshot>,
 }
 
