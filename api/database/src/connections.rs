@@ -1,4 +1,4 @@
-//! Manages database connections, and rotates their root passwords.
+//! Manages database connections, and rotates their root passwords: those of the users as which the server connects.
 //!
 //! A new password is stored before it is set in the database. Until it is known whether the database has the old or the new one, both are tried.
 
@@ -87,7 +87,7 @@ pub(crate) async fn read_connection(
     }))
 }
 
-/// The start and end of a literal password in `url`. A placeholder does not count.
+/// The start and end of a literal password in the `user:password@` of `url`. A placeholder does not count. A password with an unescaped `/` or `?`, or in a `password=` parameter, is not found.
 fn find_password_range(url: &str) -> Option<(usize, usize)> {
     let start = url.find("://").map_or(0, |scheme_end| scheme_end + 3);
     let authority = url.get(start..)?;
@@ -121,7 +121,7 @@ pub(crate) async fn write_connection(
     let next_password = old.as_ref().and_then(|old| old.next_password.clone());
     let spellings = old.as_ref().map(|old| old.spellings.clone());
     let mut connection = change.apply_to(old)?;
-    // These fields are internal: a request must not set them.
+    // These fields are internal: a request must not set them. For `spellings`, see `details.rs`.
     connection.next_password = next_password;
     connection.spellings = spellings.unwrap_or_default();
     if connection.plugin_name.is_empty() {
@@ -175,7 +175,7 @@ pub(crate) async fn write_connection(
     if Feature::VaultSettings.require(feature_level).is_ok() {
         details::record_spellings(&mut connection, &change, cx.request.fields)?;
     } else {
-        // Version 0.1.0 accepts these, and stores neither.
+        // Version 0.1.0 accepts these two fields, and stores neither.
         connection.verify_connection = None;
         if std::mem::take(&mut connection.disable_automated_rotation) {
             warnings
@@ -311,7 +311,7 @@ async fn store_root_password(
 ) -> Result<(), Failure> {
     let mut connection: DatabaseConnection = load_connection(cx, name).await?;
     if connection.form != original.form {
-        // An operator has rewritten the connection in the meantime, and that takes precedence.
+        // The revision ID differs: an operator has rewritten the connection in the meantime, and that takes precedence.
         return Ok(());
     }
     connection.password = Some(password);

@@ -20,9 +20,9 @@ use crate::{
 
 /// Why a stored connection does not work as it did.
 pub enum ConnectionImportProblem {
-    /// Each use fails for this reason, unless it is a file that only the server has.
+    /// Every use of the connection fails with this error. The exception is a missing file, which the server may have although the importer does not.
     Invalid(Failure),
-    /// A setting would be ignored, so `allowed_roles` was emptied.
+    /// A restriction would not be enforced, so `allowed_roles` was emptied and no role can use the connection.
     Unenforced(Failure),
 }
 
@@ -30,7 +30,7 @@ pub enum ConnectionImportProblem {
 pub struct StoredConnection {
     /// Names of the fields that were ignored, because connections do not have them.
     pub ignored: Vec<String>,
-    /// Why the connection does not work as it did, if so. It is stored regardless, because this may be the only copy of its password.
+    /// The problem that keeps the connection from working as it did, if any. The connection is stored regardless, because this may be the only copy of its password.
     pub obstacle: Option<ConnectionImportProblem>,
 }
 

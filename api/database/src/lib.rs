@@ -9,20 +9,20 @@
 //! | `static_roles.rs` | static roles, which manage the passwords of existing users |
 //! | `rotation.rs` | password rotation for static roles |
 //! | `roles.rs` | dynamic roles and their leased users |
-//! | `connections.rs` | database connections and root password rotation |
+//! | `connections.rs` | database connections, and rotation of the root password: that of the connection's own user |
 //! | `details.rs` | the `connection_details` of a response |
 //! | `locks.rs` | locks for users and static roles |
 //! | `drivers/` | the list of drivers and their open connections; a module for each driver; `pool.rs` and `tls.rs`, which they share |
-//! | `server.rs` | the trait that a driver implements |
+//! | `driver_api.rs` | the trait that a driver implements, and its errors |
 //! | `records/` | the stored records |
 //! | `schedule.rs` | cron schedules |
 //! | `statements.rs` | splits SQL statements and fills in their placeholders; `statements/scanner.rs` tracks their quotes and comments |
 //!
 //! Invariants
-//! - The intent to change a database is stored before the change is made. After a crash the leader undoes the change, or finishes it.
-//! - Revoking a user succeeds only once the user no longer exists. A failed creation never revokes a user that is known to have existed.
-//! - Passwords are seal-wrapped regardless of the mount's options, and appear in no error message or log.
-//! - No call waits for a database for longer than [`EXTERNAL_CALL_TIMEOUT`](strongroom_kit::lease::EXTERNAL_CALL_TIMEOUT), and the number of open connections stays within the configured limit.
+//! - The intent to create a user or to rotate a password is stored before the database is changed. After a crash the leader revokes the user, or finishes the rotation. Two cases store no intent: the first rotation of a new static role, and creation statements for a user that already exists.
+//! - A driver's default revocation succeeds only once it has dropped the user or found none. A role's own `revocation_statements` succeed if the database accepts them. A failed creation never revokes a user that is known to have existed.
+//! - Passwords are seal-wrapped regardless of the mount's options, unless `disable_sealwrap` suspends seal wrap. They are not logged, and the SQL drivers redact a new password that a database's error quotes verbatim.
+//! - No call waits for a database for longer than [`EXTERNAL_CALL_TIMEOUT`](strongroom_kit::lease::EXTERNAL_CALL_TIMEOUT). `max_open_connections` limits the pool of each driver; verifying a configuration or a pending root password opens a connection outside that pool.
 #![cfg_attr(
     test,
     allow(

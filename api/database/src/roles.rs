@@ -75,6 +75,7 @@ pub(crate) struct LeasedDatabaseUser {
     username: String,
     role: String,
     db_name: String,
+    // The fallback for a role that is gone or now uses another connection. Generated statements also apply while the role has none.
     /// The role's when the user was created, for when the role is gone; or those of [`DatabaseDriver::exact_revocation_statements`].
     #[serde(default)]
     revocation_statements: Vec<String>,
@@ -157,6 +158,7 @@ pub(crate) async fn issue_credentials(
     .await?;
 
     let mut revocation_statements = role.revocation_statements.clone();
+    // The user may exist already, so the default revocation could drop accounts that this lease did not create.
     if existed != Some(false) && is_blank(&revocation_statements) {
         revocation_statements = driver.exact_revocation_statements(&role.creation_statements);
     }
@@ -174,7 +176,7 @@ pub(crate) async fn issue_credentials(
         expiration: &expiration,
     };
     if existed == Some(true) {
-        // The statements may be meant for an existing user. If they fail, that user must not be revoked, so no pending lease is committed.
+        // The statements may be meant for an existing user. If they fail, that user must not be revoked, so no lease is committed in advance.
         let created = with_database_timeout(async {
             Ok(driver.create_user(&role.creation_statements, user).await)
         });
@@ -190,7 +192,7 @@ pub(crate) async fn issue_credentials(
     Ok(response.with_lease(lease))
 }
 
-/// Creates a user under a pending lease, which revokes whatever a failure or a crash leaves behind.
+/// Creates a user under a pending lease: a provisional one, committed in advance, which revokes whatever a failure or a crash leaves behind.
 async fn create_leased_user(
     cx: Cx<'_>,
     driver: &dyn DatabaseDriver,
@@ -212,7 +214,7 @@ async fn create_leased_user(
         return Ok(());
     };
 
-    // Statements can commit by themselves, so also check that the user does not exist.
+    // Delete the lease without revoking it only if nothing was created. Statements can commit by themselves, so also ask whether the user exists.
     if !may_have_created
         && matches!(
             with_database_timeout(driver.user_exists(name)).await,
@@ -273,6 +275,7 @@ pub(crate) async fn revoke(cx: Cx<'_>, leased_user: LeasedDatabaseUser) -> Resul
     let role = cx.store.get::<DatabaseRole>(&leased_user.role).await?;
     // If the role now uses another connection, its statements are for another database.
     let role = role.filter(|role| role.db_name == leased_user.db_name);
+    // The role's current statements apply, unless it has none and the lease has ones that the driver generated.
     let is_generated = leased_user
         .revocation_statements
         .iter()

@@ -1,8 +1,8 @@
 //! Rotates the passwords of static roles, on request and when they are due.
 //!
 //! Invariants
-//! - A new password is stored before it is set, and set again until the database has accepted it.
-//! - Each role has one entry `turn/<time>/<name>` in the due index, by which the roles that are due are found.
+//! - A new password is stored as pending (`account.next`) before it is set, and set again until the database has accepted it. Only the first password of a new role is set before it is stored.
+//! - Each role has one empty entry `turn/<due time>/<name>` in the due index, by which the roles that are due are found.
 //! - Only calls to databases run concurrently. Storage is used by one task, because a request has one transaction.
 
 use std::{
@@ -24,6 +24,7 @@ use crate::{
 
 /// Seconds after which a failed rotation is retried.
 const RETRY_DELAY_SECONDS: u64 = 10;
+/// The stored name of the due index.
 const DUE_INDEX_FOLDER: &str = "turn";
 /// Concurrent rotations in one database: the default of `max_open_connections`.
 const MAX_PER_DATABASE: usize = 4;
@@ -75,7 +76,7 @@ impl StaticRotationAttempt {
         role: StaticRole,
         guard: NamedLockGuard,
     ) -> Result<Self, Failure> {
-        // A password that could not be recorded must not be set.
+        // Fail before the password is set if the next rotation cannot be scheduled: the success could not be recorded.
         role.next_rotation(cx.now())?;
         let connection = load_connection(cx, &role.db_name).await?;
         require_allowed_role(&connection, name)?;
@@ -146,7 +147,7 @@ pub(crate) async fn rotate_initial(
     role: StaticRole,
 ) -> Result<(), Failure> {
     let attempt = StaticRotationAttempt::new(cx, name, role, lock_role(cx, name).await?).await?;
-    // A concurrent request has created the role, and stored the password that the database has.
+    // A write conflict: a concurrent request has created the role, and stored the password that the database has.
     if cx.store.contains::<StaticRole>(name).await? {
         return Err(Failure::Overtaken);
     }
@@ -172,7 +173,7 @@ pub(crate) async fn rotate_now(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
 struct StaticRotationQueue {
     role_names: VecDeque<String>,
     in_flight: usize,
-    /// Whether the database was unavailable in this round. Its other roles are then postponed without an attempt.
+    /// Whether the database was unavailable in this run of [`rotate_due`]. Its other roles are then postponed without an attempt.
     is_unavailable: bool,
 }
 
@@ -180,7 +181,7 @@ struct StaticRotationQueue {
 pub(crate) async fn rotate_due(cx: Cx<'_>) -> Result<(), Failure> {
     let mut queues = due_roles(cx).await?;
     let mut in_flight = FuturesUnordered::new();
-    // A conflict must not cancel the rotations in flight. The caller repeats the round.
+    // A write conflict (`Overtaken`) must not cancel the rotations in flight. It is returned at the end, and the caller runs this again.
     let mut result = Ok(());
     let mut defer_conflict = |outcome: Result<(), Failure>| match outcome {
         Err(Failure::Overtaken) => {
@@ -294,7 +295,7 @@ async fn begin_rotation(
     cx.store.commit_now().await.map(|()| None)
 }
 
-/// Postpones a role whose rotation has failed. Returns the failure if neither the role nor its database caused it.
+/// Postpones a role whose rotation has failed. Returns the failure instead if it is the cluster's, such as a write conflict or a lost leadership.
 async fn retry_later(cx: Cx<'_>, name: &str, failure: Failure) -> Result<(), Failure> {
     if let Failure::Internal(error) = &failure {
         tracing::warn!(error, "failed to rotate the password of a static role");

@@ -1,4 +1,6 @@
 //! The interface of a database driver, and the errors that drivers return.
+//!
+//! `Failure::Refused` means that the operation was rejected, and `Failure::Away` that the database is unavailable.
 
 use async_trait::async_trait;
 use strongroom_kit::{Failure, Secret, lease::EXTERNAL_CALL_TIMEOUT};
@@ -40,7 +42,7 @@ impl CreateUserError {
         }
     }
 
-    /// For a change that has no effect if the database rejects it.
+    /// For an atomic change: it has no effect if the database rejects it. After any other failure its outcome is unknown.
     pub(crate) fn atomic(failure: Failure) -> Self {
         Self {
             may_have_created: !matches!(failure, Failure::Refused(_)),
@@ -75,7 +77,7 @@ pub(crate) trait DatabaseDriver: Send + Sync {
         user: NewDatabaseUser<'_>,
     ) -> Result<(), CreateUserError>;
 
-    /// Statements that remove only what `creation_statements` create, where the default revocation could remove more or less.
+    /// Statements that remove exactly the accounts that `creation_statements` create. Empty unless the driver's default revocation could remove more or fewer, as MySQL's can.
     fn exact_revocation_statements(&self, _creation_statements: &[String]) -> Vec<String> {
         Vec::new()
     }
@@ -134,7 +136,7 @@ pub(crate) fn unavailable(reason: impl std::fmt::Display) -> Failure {
     Failure::Away(format!("1 error occurred:\n\t* {reason}\n\n"))
 }
 
-/// Removes a password from an error, because the database may quote the statement.
+/// Removes verbatim copies of a password from an error, because the database may quote the statement.
 pub(crate) fn redact_password(error: Failure, secret: &Secret) -> Failure {
     if secret.reveal().is_empty() {
         return error;

@@ -132,6 +132,7 @@ pub(crate) async fn write_static_role(
 
     let old = cx.store.get::<StaticRole>(name).await?;
     let mut role = change.apply_to(old.clone())?;
+    // The password and its rotation state are internal: a request must not set them.
     role.account = old
         .as_ref()
         .map_or_else(StaticAccountState::default, |old| old.account.clone());

@@ -1,6 +1,6 @@
 //! The list of drivers, and the cache that owns their open connections.
 //!
-//! A driver is created on first use, on the leader. Each stored revision of a connection has its own ID, so a driver that was created from an older revision is never used.
+//! A driver is created on first use, on the leader. Each stored revision of a connection has its own ID (the field `form`), so a driver that was created from an older revision is never used.
 
 mod mysql;
 mod pool;
@@ -30,6 +30,7 @@ pub(crate) fn new_driver(
     kind: DatabaseKind,
     connection: &DatabaseConnection,
 ) -> Result<Arc<dyn DatabaseDriver>, Failure> {
+    // True only in the root namespace: `connection_url` may then name files and Unix sockets of the server's host.
     let may_use_host = cx.request.mounts.may_use_host();
     Ok(match kind {
         DatabaseKind::Postgresql => Arc::new(PostgresqlDriver::new(connection, may_use_host)?),

@@ -99,7 +99,7 @@ impl MySqlDriver {
         none_if_rejected(self.query_column(query, name).await)
     }
 
-    /// Drops every account of a user. Fails if it cannot establish that none is left.
+    /// The default revocation: drops every account of a user. If the accounts cannot be listed, it tries the likely hosts, and fails unless one of them had an account.
     async fn drop_accounts(&self, revocation: DatabaseUserRevocation<'_>) -> Result<(), Failure> {
         let name = revocation.name;
         if let Some(hosts) = self.account_hosts(name).await? {
@@ -154,6 +154,7 @@ impl MySqlDriver {
     }
 }
 
+/// Classifies an error: the server rejected the statement, or it is unavailable.
 fn to_failure(error: &Error) -> Failure {
     let is_refused = error_code(error).is_some_and(|code| !TRANSIENT_ERROR_CODES.contains(&code));
     if is_refused {

@@ -35,6 +35,7 @@ const SET_EXPIRATION_SQL: &str = r#"ALTER ROLE "{{name}}" VALID UNTIL '{{expirat
 pub(crate) struct PostgresqlDriver {
     connector: PostgresqlConnector,
     pool: Arc<DatabasePool<Client>>,
+    /// Whether new passwords are sent as SCRAM hashes.
     hashes_passwords: bool,
 }
 

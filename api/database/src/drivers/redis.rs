@@ -92,7 +92,7 @@ impl RedisDriver {
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.log_in()).await;
         let connected = connected.map_err(|_| unavailable("the connection to Redis timed out"))?;
         connected.map_err(|error| {
-            // A rejected login makes the server unavailable: the command itself was never sent.
+            // A rejected login counts as unavailable (`Away`), not as a rejected command (`Refused`): the command was never sent.
             if let Failure::Refused(reason) = error {
                 Failure::Away(reason)
             } else {

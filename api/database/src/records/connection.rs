@@ -95,6 +95,7 @@ pub(crate) struct DatabaseConnection {
 
 impl StoredRecord for DatabaseConnection {
     const FOLDER: &str = "config";
+    // Seal-wrapped: it holds passwords and private keys.
     const WRAPPED: bool = true;
 }
 

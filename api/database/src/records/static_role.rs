@@ -42,7 +42,7 @@ pub(crate) struct StaticAccountState {
     pub(crate) password: Secret,
     /// The time of the last rotation, in milliseconds since the Unix epoch.
     pub(crate) changed_ms: u64,
-    /// The new password of an unfinished rotation, which the database may have already.
+    /// The pending password: that of an unfinished rotation, which the database may have already.
     pub(crate) next: Option<Secret>,
     /// When the next rotation or retry is due, in seconds since the Unix epoch.
     pub(crate) due: u64,
@@ -50,6 +50,7 @@ pub(crate) struct StaticAccountState {
 
 impl StoredRecord for StaticRole {
     const FOLDER: &str = "static-role";
+    // Seal-wrapped: it holds the password.
     const WRAPPED: bool = true;
 }
 

@@ -1,6 +1,6 @@
 //! Opens connections to MySQL: TLS, the login, and the session variables of the data source name.
 //!
-//! The driver builds its own TLS configuration, so it cannot be given the verifier of [`strongroom_kit::tls`].
+//! `mysql_async` builds its own TLS configuration, so it cannot be given the verifier of [`strongroom_kit::tls`].
 
 use std::time::Duration;
 
@@ -56,7 +56,9 @@ pub(super) struct MySqlConnector {
     /// Session settings, each with its alternatives: the first statement that succeeds counts.
     session_statements: Vec<Vec<String>>,
     unsupported_parameter: Option<&'static str>,
+    /// See [`Dsn::needs_vault_settings_feature`].
     needs_vault_settings: bool,
+    /// Whether `tls_ca` is set although verification is off.
     ignores_ca: bool,
 }
 
@@ -119,7 +121,7 @@ impl MySqlConnector {
         })
     }
 
-    /// See [`DatabaseDriver::validate_config`](crate::server::DatabaseDriver::validate_config).
+    /// See [`DatabaseDriver::validate_config`](crate::driver_api::DatabaseDriver::validate_config).
     pub(super) fn validate_config(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
         if let Some(name) = self.unsupported_parameter {
             return Err(Failure::BadRequest(format!(
@@ -256,7 +258,7 @@ fn ssl_options(
         .with_client_identity(client_pem.map(client_identity).transpose()?))
 }
 
-/// Encodes the PEM again, because the driver's reader is stricter than ours.
+/// Encodes the PEM again, because the reader of `mysql_async` is stricter than ours.
 fn client_identity(client_pem: PemSetting<'_>) -> Result<ClientIdentity, Failure> {
     let certificates = certified_key(client_pem, client_pem)?.cert;
     let blocks = certificates

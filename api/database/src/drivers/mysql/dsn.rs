@@ -34,7 +34,9 @@ pub(super) struct Dsn {
     pub(super) socket: Option<String>,
     pub(super) database: Option<String>,
     pub(super) tls: TlsMode,
+    /// `allowFallbackToPlaintext`: a server without TLS is accepted.
     pub(super) allows_plaintext: bool,
+    /// `allowCleartextPasswords`: the authentication plugin `mysql_clear_password` may be used.
     pub(super) allows_cleartext_passwords: bool,
     pub(super) timeout: Option<Duration>,
     /// Alternative character sets. The first that the server supports is used.
@@ -44,7 +46,7 @@ pub(super) struct Dsn {
     pub(super) variables: Vec<(String, String)>,
     /// A parameter that requests a restriction which cannot be enforced.
     pub(super) unsupported_parameter: Option<&'static str>,
-    /// Whether a parameter has a value that version 0.1.0 rejects.
+    /// Whether a parameter has a value that version 0.1.0 rejects. Storing it needs `Feature::VaultSettings`.
     pub(super) needs_vault_settings: bool,
 }
 

@@ -35,6 +35,7 @@ pub(super) fn error_message(error: &tokio_postgres::Error) -> String {
     }
 }
 
+/// Classifies an error: the server rejected the statement, or it is unavailable.
 pub(super) fn to_failure(error: tokio_postgres::Error) -> Failure {
     let reason = format!("failed to execute query: {}", error_message(&error));
     let is_unavailable = match error.code() {

@@ -31,7 +31,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Applied unless the connection string sets them, so that a statement fails before its request times out.
 const DEFAULT_SESSION_TIMEOUTS: [(&str, &str); 2] =
     [("statement_timeout", "25s"), ("lock_timeout", "20s")];
-/// Parameters that the driver implements.
+/// Parameters that `tokio_postgres` implements.
 #[rustfmt::skip]
 const DRIVER_PARAMETERS: [&str; 12] = [
     "user", "dbname", "options", "application_name", "sslnegotiation", "channel_binding",
@@ -109,7 +109,7 @@ pub(super) struct PostgresqlConnector {
     shuffles_hosts: bool,
     /// The first statements of every session.
     setup_sql: String,
-    /// Whether the connection string has a parameter that version 0.1.0 rejects.
+    /// Whether the connection string has a parameter that version 0.1.0 rejects. Storing it needs `Feature::VaultSettings`.
     needs_vault_settings: bool,
 }
 
@@ -152,7 +152,7 @@ impl PostgresqlConnector {
             _ => return Err(invalid_url("load_balance_hosts must be disable or random")),
         };
 
-        // An encrypted key is rejected when it is read.
+        // `sslpassword` is dropped: an encrypted key is rejected when it is read.
         parameters.take("sslpassword");
         let settings: Vec<_> = parameters.into_remaining().collect();
         Ok(Self {
@@ -173,7 +173,7 @@ impl PostgresqlConnector {
         })
     }
 
-    /// See [`DatabaseDriver::validate_config`](crate::server::DatabaseDriver::validate_config).
+    /// See [`DatabaseDriver::validate_config`](crate::driver_api::DatabaseDriver::validate_config).
     pub(super) fn validate_config(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
         Feature::VaultSettings.require_for(
             "a parameter of connection_url",
@@ -220,6 +220,7 @@ impl PostgresqlConnector {
 
     async fn open_session(&self, host: &Config) -> Result<HostSession, String> {
         let mut outcome = self.log_in(host.clone()).await;
+        // The error of a server whose `pg_hba.conf` has no entry for this kind of connection.
         let has_no_hba_entry = Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION);
         if self.ssl.allows_plaintext_fallback
             && outcome
@@ -301,6 +302,7 @@ fn candidate_passwords(
     passwords
 }
 
+/// The configuration that all hosts share.
 fn driver_config(parameters: &mut ConnectionStringParameters) -> Result<Config, Failure> {
     let mut pairs = "application_name=strongroom".to_owned();
     for name in DRIVER_PARAMETERS {

@@ -29,7 +29,7 @@ pub(super) struct PostgresqlTls {
 }
 
 impl PostgresqlTls {
-    /// Removes the TLS parameters from `parameters` and applies them. `is_direct` means `sslnegotiation=direct`.
+    /// Removes the TLS parameters from `parameters` and applies them. `is_direct_tls` means `sslnegotiation=direct`. Parameters can name files only with `may_use_host`, that is, in the root namespace.
     pub(super) fn take_from(
         parameters: &mut ConnectionStringParameters,
         connection: &DatabaseConnection,
