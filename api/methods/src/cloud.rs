@@ -1,9 +1,9 @@
-//! Code shared by `aws`, `azure` and `gcp`: the cloud provider identifies a client, and a role decides whether it may log in.
+//! Code shared by `aws`, `azure` and `gcp`: the cloud provider identifies a client, and a role decides whether it may log in. A *bound* is one of a role's `bound_*` constraints.
 //!
 //! Invariants
 //! - A bound is compared with what the provider has reported or signed, never with the client's other request fields.
 //! - A bound that cannot be checked is never ignored: either the role is rejected, or every login with it is.
-//! - A token is renewed only while its role still admits the client and grants the same policies.
+//! - A token is renewed only while its role still admits the client and grants the same policies. [`renew`] checks the identity that was stored at login, and does not ask the provider again.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -55,7 +55,7 @@ pub(crate) const UNSUPPORTED_ENTERPRISE_FIELDS: &[UnsupportedField] = &[
 /// A deprecated field name that Vault does not have on every role, so it is accepted but never returned.
 pub(crate) const NUM_USES_ALIAS: &[(&str, &str)] = &[("num_uses", "token_num_uses")];
 
-/// Like `renamed!`, but the deprecated fields are stored, and therefore returned, only from feature level 2 on and only if they differ from their default.
+/// Keeps each deprecated field in sync with its replacement, as `renamed!` does. The deprecated fields are stored, and therefore returned, only with `Feature::VaultSettings` and only if they differ from their default.
 macro_rules! older_names {
     ($cx:ident, $change:ident, $settings:ident: $($old:ident $new:ident),+) => {
         renamed!($change, $settings: $($old $new),+);
@@ -69,11 +69,12 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
+/// Whether the cluster's feature level includes `Feature::VaultSettings`, which is level 2.
 pub(crate) fn has_feature_level_2(cx: Cx<'_>) -> bool {
     cx.store.feature_level() >= Feature::VaultSettings.level()
 }
 
-/// Below feature level 2, clears `value` and adds a warning. Only for settings that restrict nothing and cannot be stored at level 1.
+/// Without `Feature::VaultSettings`, clears `value` and adds a warning. Only for settings that restrict nothing and cannot be stored at feature level 1.
 pub(crate) fn drop_below_feature_level_2<T>(
     cx: Cx<'_>,
     name: &str,
@@ -122,7 +123,7 @@ pub(crate) async fn read_role<R: CloudRole + JsonSchema>(
     )?)
 }
 
-/// Returns the claims of `token` if a key of `source` signed it. An outage is a 5xx error.
+/// Returns the claims of `token` if a key of `source` signed it. An outage is a 5xx error (`Failure::Away`).
 pub(crate) async fn verify_signature(
     source: &JwtKeySource<'_>,
     token: &UnverifiedJwt<'_>,

@@ -1,5 +1,6 @@
-//! Login checks that Vault has and version 0.2.0 lacked. They apply to what is created or imported by a later version, so that an upgrade
-//! locks no client out. The mount option `strict_logins` overrides that.
+//! Login checks that Vault has and version 0.2.0 lacked. They apply to what is created or imported by a later version, so that an upgrade locks no client out. The mount option `strict_logins` overrides that.
+//!
+//! There are two: an AppRole secret ID's `cidr_list` must still be within its role's, and a JWT mount with an OIDC client accepts no JWT logins. An empty marker entry says that they apply to an object: an AppRole role, or the JWT mount's `config`.
 //!
 //! The markers are separate storage entries, which version 0.2.0 never reads, so they are written at every feature level.
 
@@ -9,7 +10,7 @@ fn marker_path(object: &str) -> String {
     ["strict/", object].concat()
 }
 
-/// Records that `object`, such as `config`, is new.
+/// Records that the checks apply to `object`, because it is new.
 pub(crate) fn mark(cx: Cx<'_>, object: &str) {
     cx.store
         .write(marker_path(object), Some(empty_value()), false);

@@ -1,4 +1,4 @@
-//! The index of secret IDs by expiry time, at `due/<day>/<minute>/<role folder>.<accessor>`. An entry without an accessor stands for all remaining secret IDs of a deleted role.
+//! The index of secret IDs by expiry time: empty entries at `due/<day>/<minute>/<role folder>.<record name>`. An entry without a record name stands for all remaining secret IDs of a deleted role.
 
 use strongroom_kit::{Cx, store::empty_value};
 

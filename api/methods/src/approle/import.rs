@@ -51,6 +51,7 @@ pub async fn role(
     let folder = RoleFolder(role.folder.clone());
     let settings = role.settings.with_change(&change)?;
     role.role_id = settings.role_id.clone().unwrap_or_default();
+    // Logins with an imported role get all of Vault's checks.
     strict_logins::mark(cx, &role.name);
     save_role(cx, role, settings).await?;
     Ok(folder)

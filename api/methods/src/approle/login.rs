@@ -1,6 +1,6 @@
 //! AppRole login and token renewal.
 //!
-//! A login takes two reads, and writes only if the secret ID has a limited number of uses. That write is transactional: it commits only if no other login has used the secret ID since it was read.
+//! A login normally takes two reads, and writes only if the secret ID has a limited number of uses. That write is transactional: it commits only if no other login has used the secret ID since it was read.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -92,6 +92,7 @@ async fn consume_secret_id(
         .await?
         .ok_or_else(invalid_credentials)?;
 
+    // The role may have been narrowed since the secret ID was issued. Version 0.2.0 lacked this check: see `strict_logins.rs`.
     if !addresses::is_subset(
         &entry.record.cidr_list,
         &role.settings.secret_id_bound_cidrs,

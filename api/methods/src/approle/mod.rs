@@ -117,6 +117,7 @@ struct AppRole {
 
 impl StoredRecord for AppRole {
     const FOLDER: &str = "settings";
+    // Seal-wrapped, if the mount has seal wrap.
     const WRAPPED: bool = true;
 }
 
@@ -204,6 +205,7 @@ async fn save_role(
     mut role: AppRole,
     mut settings: AppRoleSettings,
 ) -> Result<Response, Failure> {
+    // Normalize and validate the token settings.
     settings.settle_at(cx.store.feature_level())?;
     addresses::check("secret_id_bound_cidrs", &settings.secret_id_bound_cidrs)?;
     let bound_cidrs = [&settings.secret_id_bound_cidrs, &settings.token_bound_cidrs];

@@ -41,6 +41,7 @@ pub(super) struct SecretIdRecord {
 
 impl StoredRecord for SecretIdRecord {
     const FOLDER: &str = "secret-id";
+    // Seal-wrapped, if the mount has seal wrap.
     const WRAPPED: bool = true;
 }
 

@@ -1,6 +1,6 @@
 //! Removes expired secret IDs. They are already invalid, so this only frees storage.
 //!
-//! The leader does it periodically, so that creating a secret ID costs the same however many have expired or were destroyed.
+//! The leader does it periodically, so that no request for a new secret ID has to clean up old ones.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ async fn remove_expired_up_to(cx: Cx<'_>, mut commits_left: usize) -> Result<(),
                 return Ok(());
             }
 
-            // An entry without an accessor names the folder of a deleted role.
+            // An entry without a record name is the folder of a deleted role.
             let mut names = cx.store.list(&folder).await?;
             let role_folders: Vec<_> = names.extract_if(.., |name| !name.contains('.')).collect();
             for names in names.chunks(BATCH_SIZE) {
@@ -92,7 +92,7 @@ async fn remove_expired_batch(cx: Cx<'_>, folder: &str, names: &[String]) -> Res
         }
     }
     match cx.store.commit_now().await {
-        // Another tidy has removed them, or the next one will.
+        // A write conflict: another tidy has removed them, or the next one will.
         Err(Failure::Overtaken) => Ok(()),
         saved => saved,
     }

@@ -1,4 +1,4 @@
-//! Calls AWS APIs for one account: with the mount's access key or the host's credentials, or as the IAM role that `config/sts` names.
+//! Calls AWS APIs for one account: with the mount's access key or the credentials of the server's host, or as the IAM role that `config/sts` names.
 //!
 //! Invariant: the host's credentials are used only in the root namespace. The administrator of another namespace chooses the endpoints, and would receive a session token and signed requests there.
 
@@ -61,7 +61,7 @@ pub(super) enum AwsLookupError {
 }
 
 impl AwsLookupError {
-    /// Converts the error for an unauthenticated client. Only the cause of `NotFound` is returned; the others are only logged, because they may name the server's files and endpoints.
+    /// Converts the error for an unauthenticated client. Only the cause of `NotFound` is returned. The others may name the server's files and endpoints, so the caller logs them, and the client is told of an outage (`Failure::Away`).
     pub(super) fn into_login_failure(self, context: &str) -> Failure {
         match self {
             Self::NotFound(cause) => Failure::BadRequest(format!("{context}: {cause}")),
@@ -128,6 +128,7 @@ impl AwsAccount {
         Box::pin(self.send(cx, &credentials, api, action, parameters)).await
     }
 
+    /// The credentials before any STS role is assumed.
     async fn base_credentials(&self, cx: Cx<'_>) -> Result<AwsCredentials, AwsLookupError> {
         let misconfigured = |reason: &str| Err(AwsLookupError::Misconfigured(reason.to_owned()));
         let secret = self.config.secret_key.as_ref();

@@ -65,6 +65,7 @@ pub(super) struct AwsClientConfig {
 
 impl StoredRecord for AwsClientConfig {
     const FOLDER: &str = "client";
+    // Seal-wrapped, if the mount has seal wrap.
     const WRAPPED: bool = true;
 }
 

@@ -10,7 +10,7 @@ use super::{
 
 /// The properties of an imported role that a write request cannot set.
 pub struct ImportedRole {
-    /// The role's ID, which can be the name of entity aliases.
+    /// The role's ID, which entity aliases may have as their name.
     pub role_id: String,
     /// The unique IDs of its principals; `None` if it binds by name.
     pub principal_ids: Option<Vec<String>>,
@@ -18,7 +18,7 @@ pub struct ImportedRole {
     pub tag_key: Secret,
 }
 
-/// Creates a role without resolving its principals.
+/// Creates a role without resolving its principals' unique IDs at AWS.
 pub async fn import_role(
     cx: Cx<'_>,
     name: &str,

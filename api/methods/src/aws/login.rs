@@ -84,6 +84,7 @@ async fn iam_login(cx: Cx<'_>, params: &AwsLoginRequest) -> Result<LoginGrant, F
         ("client_arn", &caller_arn),
         ("client_user_id", unique_id),
     ]);
+    // With `inferred_entity_type`, the session name is taken as the ID of an EC2 instance.
     if role.infers_instance() {
         let instance = InstanceRef {
             account_id: arn.account,
@@ -163,7 +164,7 @@ pub(super) async fn renew(cx: Cx<'_>, renewal: AwsRenewalData) -> Result<TokenSe
         let mut principal: IamPrincipal =
             record::decode(renewal.client.as_bytes()).map_err(unreadable)?;
 
-        // The full ARN can be missing if the token was imported or the role's bounds have changed.
+        // The full ARN can be missing if the token was imported or the role's `bound_iam_principal_arn` has changed.
         let canonical = principal.canonical.clone();
         if let Some(arn) = IamArn::parse(&canonical)
             && role.needs_full_arn(&principal)

@@ -1,4 +1,4 @@
-//! AWS auth roles: which IAM principals or EC2 instances can log in, and the settings of their tokens.
+//! AWS auth roles: which IAM principals or EC2 instances can log in, and the settings of their tokens. A *bound* is one of a role's `bound_*` constraints.
 
 use std::mem;
 
@@ -132,6 +132,7 @@ impl AwsAuthRole {
         self.auth_type == "ec2"
     }
 
+    /// Whether an `iam` login must come from an EC2 instance, whose ID is its session name.
     pub(super) fn infers_instance(&self) -> bool {
         !self.inferred_entity_type.is_empty()
     }
@@ -285,6 +286,7 @@ pub(super) async fn write_role(
     cloud::reject_unknown_bounds(cx, &change)?;
     let old = case_insensitive::find::<AwsAuthRole>(cx, &change.name).await?;
     let mut role = change.apply_to(old.clone())?;
+    // Sync the deprecated fields with their replacements, then normalize and validate the token settings.
     cloud::older_names!(cx, change, role: max_ttl token_max_ttl, period token_period,
         policies token_policies, ttl token_ttl);
     role.settle_at(cx.store.feature_level())?;
@@ -304,7 +306,7 @@ pub(super) async fn write_role(
 
     let response = role.clear_ignored_settings();
     role.validate()?;
-    // Every other setting for instances requires one of these two.
+    // Every other setting for instances requires one of these two, so only these need the feature check.
     let level = cx.store.feature_level();
     Feature::VaultSettings.require_for("auth_type=ec2", role.is_ec2(), level)?;
     Feature::VaultSettings.require_for("inferred_entity_type", role.infers_instance(), level)?;

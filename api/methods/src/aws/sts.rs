@@ -108,6 +108,7 @@ fn decode_base64(text: &str) -> Option<ZeroizingVec> {
     encoding::base64(text).ok()
 }
 
+/// The host and port in the base64-encoded `url`. `None` if the URL has a path or a query.
 fn signed_host(url: &str) -> Option<String> {
     let url = Url::parse(str::from_utf8(&decode_base64(url)?).ok()?).ok()?;
     (url.path() == "/" && url.query().is_none()).then(|| url.authority().to_owned())
@@ -185,6 +186,7 @@ fn validate_headers<'a>(
     Ok(headers)
 }
 
+/// The names in `SignedHeaders`. `None` unless `authorization` has exactly the parts of Signature Version 4, in their order.
 fn signed_headers(authorization: &str) -> Option<Vec<&str>> {
     let parts = authorization
         .split([' ', ',', '='])

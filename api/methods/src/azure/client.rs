@@ -19,6 +19,7 @@ pub(super) struct AzureApiClient {
     url: String,
     credentials: AzureCredentials,
     retry: Retry,
+    /// The time of the request, in seconds since the Unix epoch.
     now: u64,
 }
 
@@ -72,7 +73,7 @@ impl AzureApiClient {
                 config
                     .check_server_credentials(cx)
                     .map_err(|failure| Failure::Refused(failure.to_string()))?;
-                // The host's secrets never go to the mount's `authority_url`; only the environment may redirect them.
+                // The server's own credentials never go to the mount's `authority_url`; only environment variables may redirect them.
                 let is_default = config.authority_url.is_empty();
                 let authority = if is_default { client.authority } else { "" };
                 let defaults = EntraClient {

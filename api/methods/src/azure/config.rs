@@ -250,7 +250,7 @@ pub(super) async fn write_config(
         ),
         ("retry_delay", &mut config.retry_delay, DEFAULT_RETRY_DELAY),
     ] {
-        // A value that would be decades in seconds is in nanoseconds: a read response was written back, as in a migration.
+        // A value that would be decades in seconds is in nanoseconds: a client has written back what a read returned.
         let in_seconds = |delay: Seconds| Seconds(Seconds(delay.0 / NANOS_PER_SECOND).or(delay.0));
         *delay = delay.map(in_seconds).filter(|delay| *delay != default);
         cloud::drop_below_feature_level_2(cx, name, delay, &mut response);

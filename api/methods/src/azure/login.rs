@@ -66,7 +66,7 @@ async fn verify_access_token(
     Ok(claims)
 }
 
-/// Returns `signed` if the client's `claimed` value equals it ignoring case, or else an empty string.
+/// Returns `confirmed`, which comes from the access token or from Resource Manager, if the client's `claimed` value equals it ignoring case, or else an empty string.
 fn signed_if_equal<'a>(claimed: &str, signed: &'a str) -> &'a str {
     if claimed.eq_ignore_ascii_case(signed) {
         signed

@@ -1,4 +1,4 @@
-//! Queries Azure Resource Manager for the resource in which a principal runs.
+//! Queries Azure Resource Manager (ARM) for the resource in which a principal runs.
 //!
 //! Invariant: a location or a scale set is taken only from the resource that the token names. One user-assigned identity can belong to
 //! many resources, and a client could name any of them (CVE-2025-3879).

@@ -1,4 +1,4 @@
-//! Azure roles: which principals can log in, and the settings of their tokens.
+//! Azure roles: which principals can log in, and the settings of their tokens. A *bound* is one of a role's `bound_*` constraints.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -66,13 +66,15 @@ impl StoredRecord for AzureRole {
 /// The owner of an access token, as the token and Resource Manager describe it. Unknown fields are empty.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct AzurePrincipal {
+    /// The object ID (`oid`).
     pub(super) id: String,
     pub(super) groups: Vec<String>,
     pub(super) subscription: String,
     pub(super) resource_group: String,
+    /// The name of the virtual machine.
     pub(super) machine: String,
     pub(super) scale_set: String,
-    /// Known only after a lookup.
+    /// Known only after a lookup at Resource Manager.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) location: String,
 }
@@ -213,6 +215,7 @@ pub(super) async fn write_role(
 ) -> Result<Response, Failure> {
     cloud::reject_unknown_bounds(cx, &change)?;
     let mut role = change.apply_to(case_insensitive::find(cx, &change.name).await?)?;
+    // Sync the deprecated fields with their replacements, then normalize and validate the token settings.
     cloud::older_names!(cx, change, role: max_ttl token_max_ttl, num_uses token_num_uses,
         period token_period, policies token_policies, ttl token_ttl);
     role.settle_at(cx.store.feature_level())?;

@@ -7,7 +7,7 @@ use strongroom_kit::{Secret, StoredRecord};
 #[derive(Serialize, Deserialize)]
 pub(super) struct AzureClientSecret {
     pub(super) current: Secret,
-    /// Replaces `current` as soon as Entra ID accepts it.
+    /// The secret that a rotation has added. It replaces `current` after a delay, once Entra ID accepts it.
     pub(super) next: Option<PendingClientSecret>,
     /// Key IDs of the secrets to remove from the application once there is no `next`.
     pub(super) obsolete: Vec<String>,
@@ -22,6 +22,7 @@ pub(super) struct PendingClientSecret {
 
 impl StoredRecord for AzureClientSecret {
     const FOLDER: &str = "client-secret";
+    // Seal-wrapped, if the mount has seal wrap.
     const WRAPPED: bool = true;
 }
 

@@ -14,6 +14,7 @@ use strongroom_kit::{
 
 use crate::jose::keys::JwtSignatureError;
 
+/// A document is fetched again after an hour. If that fails, the stale one is used until it is a day old.
 const TENANT_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(3600),
     usable: Duration::from_secs(24 * 3600),
@@ -48,6 +49,7 @@ pub(super) async fn discover(urls: &[String], retry: Retry) -> Result<Arc<AzureT
                 }
             }
         }
+        // Reported as an outage of Azure, not as a rejected login.
         Err(Failure::Away(JwtSignatureError::Unavailable.to_string()))
     });
     TENANT_CACHE

@@ -18,7 +18,7 @@ use x509_parser::{
     x509::{AttributeTypeAndValue, X509Name},
 };
 
-/// Maximum number of intermediate CAs that [`verify_legacy_chain`] considers.
+/// Maximum number of intermediate CAs that [`verify_chain_of_v1_or_ca_leaf`] considers.
 const MAX_INTERMEDIATES: usize = 8;
 
 /// The certificates in a PEM text. As in Vault, a damaged one does not hide the others.
@@ -141,7 +141,7 @@ pub(super) fn is_ca(certificate: &[u8]) -> bool {
     x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.is_ca())
 }
 
-/// Finds the issuer of a certificate that a role trusts directly, among the `configured` certificates and those `presented` by the client.
+/// Finds the issuer of a client certificate that a role lists itself, among the `configured` certificates and those `presented` by the client.
 pub(super) fn find_issuer(
     leaf: &[u8],
     configured: &[CertificateDer<'_>],

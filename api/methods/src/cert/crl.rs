@@ -1,4 +1,6 @@
 //! Certificate revocation lists: uploaded by an operator, or fetched periodically from a URL.
+//!
+//! Only the issuer's name and the serial numbers are read. Neither the signature of a CRL nor its `nextUpdate` is checked.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,6 +30,7 @@ const BYPASS_CACHE: CacheMaxAges = CacheMaxAges {
     fresh: Duration::ZERO,
     usable: Duration::ZERO,
 };
+/// If a fetch fails, this node's stale copy is used until it is a week old.
 const CRL_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: REFRESH_INTERVAL,
     usable: Duration::from_secs(7 * 24 * 60 * 60),
@@ -55,6 +58,7 @@ pub(crate) struct CertAuthCrl {
 
 impl StoredRecord for CertAuthCrl {
     const FOLDER: &str = "crls";
+    // A login lists these records, and is conditional on that listing.
     const VERSIONED: bool = true;
 }
 
@@ -99,7 +103,7 @@ async fn fetch_cached(url: &str, ages: CacheMaxAges) -> Result<Arc<RevokedSerial
     CRL_CACHE.get_or_fetch(url, ages, fetch).await
 }
 
-/// Whether a certificate of `chain` is on one of the mount's CRLs. A revocation that only this node has fetched so far is stored, so that a rejected client stays rejected after a restart.
+/// Whether a certificate of `chain` is on one of the mount's CRLs. A revocation that only this node has fetched so far is added to the stored copy, so that a rejected client stays rejected after a restart.
 pub(super) async fn is_revoked(
     cx: Cx<'_>,
     chain: &[CertificateAttributes],

@@ -97,7 +97,7 @@ pub(super) async fn login(
 ) -> Result<Result<LoginGrant, Failure>, Failure> {
     match match_role(cx, &name).await {
         Ok(matched) => build_grant(cx, matched).await.map(Ok),
-        // The inner error commits the revocation that `crl::is_revoked` may have stored.
+        // `Ok(Err(…))` rejects the login but commits the revocation that `crl::is_revoked` may have stored.
         Err(Failure::BadRequest(reason)) => Ok(Err(rejection_with_metadata(cx, reason).await?)),
         Err(failure) => Err(failure),
     }

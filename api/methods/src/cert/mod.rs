@@ -4,8 +4,8 @@
 //!
 //! Invariants
 //! - The client holds the private key of its certificate: the TLS handshake proved it, here or at an authorized load balancer.
-//! - A role trusts only its own certificates: either CAs, to one of which the chain must verify, or individual client certificates, which must match in full.
-//! - No certificate of the chain is on a CRL.
+//! - A role trusts only the certificates that it lists. The client's certificate must be one of them, byte for byte, or, if the first of them is a CA, have a valid chain to one of the CAs.
+//! - No certificate of the verified chain is on one of the mount's CRLs.
 
 use strongroom_kit::{Endpoints, delete, list, list_records, read, settings::UNSUPPORTED, write};
 

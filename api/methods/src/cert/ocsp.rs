@@ -1,7 +1,7 @@
 //! Checks the revocation status of a certificate with OCSP (RFC 6960).
 //!
 //! Invariants
-//! - A response is accepted only during its validity period, and only if it is signed by the certificate's issuer or by a responder that the issuer or the operator has authorized.
+//! - A status of good or revoked is accepted only during the response's validity period, and only if it is signed by the certificate's issuer or by a responder that the issuer or the operator has authorized. The unsigned error `unauthorized` counts as the status unknown.
 //! - Only servers named by the operator, or by a certificate that a role trusts, are queried.
 
 use std::{
@@ -27,6 +27,7 @@ mod message;
 
 /// Tolerated difference between this server's clock and a responder's.
 const CLOCK_SKEW_SECONDS: u64 = 300;
+/// A response is cached for five minutes. An older one is not used, even if the server is unavailable.
 const RESPONSE_CACHE_AGES: CacheMaxAges = CacheMaxAges {
     fresh: Duration::from_secs(5 * 60),
     usable: Duration::from_secs(5 * 60),
@@ -54,7 +55,7 @@ pub(super) struct OcspCheckOptions<'a> {
     pub(super) server_overrides: &'a [String],
     /// Certificates that may sign responses, in addition to the issuer.
     pub(super) trusted_signers: Vec<CertificateDer<'static>>,
-    /// Requires every server to report the certificate as good.
+    /// Requires every server to report the certificate as good, unless `fail_open` is set.
     pub(super) query_all_servers: bool,
     /// Admits a client if the servers are unreachable or do not know its certificate.
     pub(super) fail_open: bool,
@@ -107,6 +108,7 @@ fn verify_response(
     let mut singles = message::parse_single_responses(&signed.response_data)?.into_iter();
     let single = singles.find(|single| single.cert_id == cert_id)?;
     let this_update = single.this_update;
+    // A response without `nextUpdate` is valid for a day.
     let next_update = single.next_update.unwrap_or(this_update + 86_400);
     let is_current = this_update <= now + CLOCK_SKEW_SECONDS
         && now <= next_update.saturating_add(CLOCK_SKEW_SECONDS);
@@ -234,7 +236,7 @@ async fn fetch_cached_response(
         .await
 }
 
-/// Whether the status of the first certificate of `chain` is good (`true`) or revoked (`false`). The second certificate must be its issuer.
+/// Whether the status of the first certificate of `chain` is good (`true`) or revoked (`false`). With `fail_open`, an unknown status or an outage counts as good. The second certificate must be the issuer of the first.
 ///
 /// # Errors
 /// The status could not be determined.

@@ -96,11 +96,12 @@ pub(crate) struct CertRoleRecord(CertRole);
 
 impl StoredRecord for CertRoleRecord {
     const FOLDER: &str = "cert";
+    // A login without a role name lists these records, and is conditional on that listing.
     const VERSIONED: bool = true;
 }
 
 impl CertRole {
-    /// Returns the chain from the client's certificate up to one that the role trusts, or `None` if there is none. For OCSP, the issuer of a directly trusted certificate is appended if it can be found.
+    /// Returns the chain from the client's certificate up to one that the role trusts, or `None` if there is none. If the role lists the client's certificate itself and uses OCSP, the issuer is appended if it can be found.
     pub(super) fn verify_chain(&self, presented: &[Vec<u8>], now: u64) -> Option<Vec<Vec<u8>>> {
         let trusted = chain::parse_pem_certificates(&self.certificate);
         let mut chain = chain::verify_chain(presented, &trusted, now)?;
@@ -234,7 +235,9 @@ impl CertRole {
 /// How a role lists the client's own certificate, in the order in which Vault tries roles.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum CertRolePrecedence {
+    /// It is the first certificate of a role for individual clients.
     Pinned,
+    /// It is listed in a role whose first certificate is a CA.
     ListedWithCa,
     NotListed,
     /// Vault never chooses such a role.
@@ -245,11 +248,11 @@ enum CertRolePrecedence {
 pub(super) async fn names_by_precedence(cx: Cx<'_>, leaf: &[u8]) -> Result<Vec<String>, Failure> {
     let mut roles = Vec::new();
     for name in cx.store.names::<CertRoleRecord>("").await? {
-        // The request is conditional on the folder's version, which covers every role.
+        // An untracked read is enough: the request is conditional on the folder's version, which changes with every role.
         let path = [<CertRoleRecord as StoredRecord>::FOLDER, "/", &name].concat();
         let stored = cx.store.read_untracked(&path, false).await?;
         let role = stored.and_then(|stored| record::decode::<CertRoleRecord>(&stored).ok());
-        // A role that cannot be decoded fails the login when its turn comes.
+        // A role that cannot be decoded fails the login only if it is tried.
         let precedence = role.map_or(CertRolePrecedence::NotListed, |CertRoleRecord(role)| {
             role.precedence(leaf)
         });
@@ -290,6 +293,7 @@ pub(super) async fn write_role(
     let name = change.name.fold_case();
     let mut role = change.apply_to(find_role(cx, &name).await?)?;
     role.policies.iter_mut().for_each(normalize_policies);
+    // Sync the deprecated fields with their replacements, then normalize and validate the token settings.
     renamed!(change, role: policies token_policies, ttl token_ttl, max_ttl token_max_ttl,
         period token_period, bound_cidrs token_bound_cidrs);
     role.settle_at(cx.store.feature_level())?;

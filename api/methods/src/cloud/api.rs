@@ -1,6 +1,6 @@
 //! Calls a JSON API of Google or Azure with the mount's credentials.
 //!
-//! Invariant: an outage or a rejection of the mount's credentials is a 5xx error. Only "no such resource" can reject a client's login.
+//! Invariant: [`CloudJsonApi::fetch_json`] reports an outage (`Failure::Away`) or a rejected request (`Failure::Refused`) as a 5xx error. Of the API's errors, only "no such resource" is left to the caller, which can then reject the client's login.
 
 use std::sync::Arc;
 

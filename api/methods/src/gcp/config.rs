@@ -106,6 +106,7 @@ pub(super) struct GcpCredentialsRecord {
 
 impl StoredRecord for GcpCredentialsRecord {
     const FOLDER: &str = "credentials";
+    // Seal-wrapped, if the mount has seal wrap.
     const WRAPPED: bool = true;
 }
 

@@ -51,6 +51,7 @@ pub(super) async fn login(
     let config: GcpConfig = cx.store.get("").await?.unwrap_or_default();
     let token = UnverifiedJwt::parse(jwt.reveal())
         .map_err(|error| Failure::BadRequest(error.to_string()))?;
+    // Times and audience are checked first. The signature, which covers these claims, is verified below, by the keys that `iss` selects.
     let unverified_claims = token.unverified_claims().unwrap_or_default();
 
     // Vault's CLI sends neither `nbf` nor `iat`. Such a token is valid until `exp`, which `max_jwt_exp` limits.
@@ -166,6 +167,7 @@ fn is_service_account_email(email: &str) -> bool {
         && domain.ends_with(".gserviceaccount.com")
 }
 
+/// Verifies an identity token that Google has signed, which may also describe an instance.
 async fn verify_google_signed(
     config: &GcpConfig,
     token: &UnverifiedJwt<'_>,
@@ -204,6 +206,7 @@ async fn verify_google_signed(
     })
 }
 
+/// Verifies a JWT that the service account `email` has signed with one of its own keys.
 async fn verify_account_signed(
     config: &GcpConfig,
     role: &GcpRole,
@@ -218,7 +221,7 @@ async fn verify_account_signed(
         email: email.fold_case(),
         ..GcpWorkload::default()
     };
-    // Check the bounds before querying Google on behalf of an unauthenticated client.
+    // Check the role's constraints before querying Google on behalf of an unauthenticated client.
     role.check_token_bounds(&workload)?;
     let keys = fetch_account_keys(config, &workload.email).await?;
     require(

@@ -1,4 +1,4 @@
-//! Looks up what a token does not contain: the labels and group of an instance, and the folders and organization of a project.
+//! Looks up what a token does not contain: the labels and group of a Compute Engine (GCE) instance, and the folders and organization of a project.
 
 use std::sync::Arc;
 

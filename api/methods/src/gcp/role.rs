@@ -1,4 +1,4 @@
-//! Google Cloud roles: which service accounts and instances can log in, and the settings of their tokens.
+//! Google Cloud roles: which service accounts and instances can log in, and the settings of their tokens. A *bound* is one of a role's `bound_*` constraints.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -158,6 +158,7 @@ impl GcpRole {
     }
 
     fn save(mut self, cx: Cx<'_>, name: &str) -> Result<Response, Failure> {
+        // Normalize and validate the token settings.
         self.settle_at(cx.store.feature_level())?;
         Feature::VaultSettings.require_for(
             "add_group_aliases",
@@ -201,6 +202,7 @@ impl GcpRole {
                 "the role requires an instance identity token requested with format=full",
             )?;
         } else if self.allow_gce_inference == Some(false) {
+            // Only a token that Google has signed has an account ID.
             require(
                 workload.account_id.is_empty(),
                 "the role does not allow GCE inference",
@@ -274,6 +276,7 @@ pub(super) async fn write_role(
         .map(|old| (old.role_id.clone(), old.r#type.clone()));
     let mut role = change.apply_to(old)?;
 
+    // Sync the deprecated fields with their replacements.
     renamed!(change, role: project_id bound_projects);
     role.project_id = None;
     cloud::older_names!(cx, change, role: max_ttl token_max_ttl, period token_period,
@@ -376,7 +379,7 @@ pub(super) async fn edit_labels(
     role.save(cx, &params.name)
 }
 
-/// Creates a role with `role_id`, which can be the name of entity aliases. Generates an ID if `role_id` is empty.
+/// Creates a role with `role_id`, which entity aliases may have as their name. Generates an ID if `role_id` is empty.
 pub async fn import_role(
     cx: Cx<'_>,
     name: &str,

@@ -3,7 +3,7 @@
 //! Storage: the mount's [`GitHubConfig`], and policy mappings by team and by user.
 //!
 //! Invariants
-//! - The organization is identified by its ID, so taking over its name after a rename gains nothing. Teams of other organizations are ignored.
+//! - The organization is identified by its ID, so taking over its name after a rename gains nothing. An imported configuration without the ID gets it by name at the first login. Teams of other organizations are ignored.
 //! - The access token is not stored, so membership cannot be checked again and tokens are not renewed.
 
 use schemars::JsonSchema;
@@ -122,6 +122,7 @@ fn apply_change(
     old: GitHubConfig,
 ) -> Result<GitHubConfig, Failure> {
     let mut new = change.apply_to(Some(old))?;
+    // Sync the deprecated fields with their replacements. `settle_at` then normalizes and validates the token settings.
     cloud::older_names!(cx, change, new: max_ttl token_max_ttl, ttl token_ttl);
     if !new.base_url.is_empty() && !new.base_url.ends_with('/') {
         new.base_url.push('/');
@@ -141,6 +142,7 @@ pub fn import_config(cx: Cx<'_>, fields: &RequestFields) -> Result<(), Failure> 
         .put("", &apply_change(cx, &change, GitHubConfig::default())?)
 }
 
+// The values of the parameter `IS_TEAM`.
 const TEAM: bool = true;
 const USER: bool = false;
 type TeamPolicyMapping = GitHubPolicyMapping<TEAM>;

@@ -1,6 +1,6 @@
 //! Fetches identity providers' public keys and discovery documents, and caches them on this node.
 //!
-//! Keys are fetched again when they are no longer fresh ([`DEFAULT_CACHE_AGES`]), and when no cached key verifies a token. Unauthenticated clients can cause the latter once per [`REFETCH_CACHE_AGES`] for each key set. While a provider is unavailable, its cached keys stay usable for a day.
+//! Keys are fetched again after ten minutes ([`DEFAULT_CACHE_AGES`]), and when no cached key verifies a token. Unauthenticated clients can cause the latter once in ten seconds for each key set ([`REFETCH_CACHE_AGES`]). While a provider is unavailable, its cached keys are used until they are a day old.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -138,7 +138,7 @@ pub(crate) async fn discover_provider(
         .await
 }
 
-/// Returns why the keys cannot be fetched now, or `None` if they can. `bypass_cache` is for an operator's request, since the operator may just have changed the provider.
+/// Returns why the keys cannot be fetched now, or `None` if they can. `bypass_cache` fetches the key sets however recent they are, since an operator may just have changed the provider. A cached discovery document is still used.
 pub(crate) async fn probe_source(
     source: &JwtKeySource<'_>,
     bypass_cache: bool,

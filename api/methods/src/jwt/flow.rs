@@ -1,11 +1,11 @@
 //! Interactive logins at an identity provider: OpenID Connect Core 1.0 with the authorization code flow and PKCE (RFC 7636) or the implicit flow (`form_post.rs`), and the device flow (RFC 8628).
 //!
-//! A login starts with the unauthenticated `oidc/auth_url`, which stores nothing. The data needed to complete the login travels in the `state`, which only this mount can encrypt and decrypt (`state.rs`). Any node can therefore complete it, even after a leader change.
+//! A login starts with the unauthenticated `oidc/auth_url`, which stores nothing. The data needed to complete the login travels in the `state`, which only this mount can encrypt and decrypt (`state.rs`). The leader can therefore complete a login that another node has started.
 //!
 //! Invariants
 //! - A login completes once: its state is marked as used in the transaction that issues its token.
-//! - A provider's code is valid for one exchange, so the result is cached for as long as the request may be executed again.
-//! - The ID token was issued by the provider, for this client and for this login (`nonce`).
+//! - A provider's code is valid for one exchange, so the result is cached for a minute, in case the request is executed again.
+//! - The ID token was issued by the provider, for this client and for this login. Its `nonce` proves the latter; the device flow has none, and gets the token for the login's own device code.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -255,6 +255,7 @@ pub(super) async fn callback(
     }
 
     state_key.check_client_nonce(&pending_login, params.client_nonce.reveal())?;
+    // A login that has a device code is completed only by `poll`.
     if !pending_login.device.is_empty() {
         return Err(login_failed("Expired or missing OAuth state."));
     }
@@ -436,7 +437,7 @@ fn check_id_token_claims(
         return Err("the ID token was issued to another client (azp)".to_owned());
     }
 
-    // A token from the browser may have been issued to any of its audiences. Version 0.1.0 accepts both kinds from the token endpoint.
+    // A token from the browser may have been issued to any of its audiences. One from the token endpoint needs neither `azp` nor `exp`, as in version 0.1.0.
     if nonce.is_some() && config.is_implicit() {
         if audiences.len() > 1 && authorized_party.is_none() {
             return Err(
@@ -453,6 +454,7 @@ fn check_id_token_claims(
     }
     if role.max_age.0 > 0 {
         let auth_time = claims.get("auth_time").and_then(Value::as_u64).unwrap_or(0);
+        // Allows 60 seconds of clock skew.
         if auth_time.saturating_add(role.max_age.0).saturating_add(60) < cx.now() {
             return Err(
                 "the user's last authentication (auth_time) is older than the role's max_age"

@@ -132,6 +132,7 @@ pub(super) fn find_posted_response(
     None
 }
 
+/// The login's ID and, for a console login, the random code of the redirect.
 fn cache_key(pending_login: &PendingOidcLogin, code: &str) -> String {
     if pending_login.redirect_uri.contains(CONSOLE_PATH_PREFIX) {
         format!("{} {code:.32}", pending_login.id)

@@ -67,6 +67,7 @@ pub(super) async fn login(
             "role with oidc role_type is not allowed",
         ));
     }
+    // Version 0.2.0 lacked this check: see `strict_logins.rs`.
     if config.is_oidc_enabled() && strict_logins::applies(cx, "config").await? {
         return Err(Failure::bad_request(
             "a mount with oidc_client_id accepts only OIDC logins; use another mount for JWT \

@@ -250,6 +250,7 @@ pub(super) async fn write_role(
     let old = find_role(cx, &change.name).await?;
     let mut role = change.apply_to(Some(old.unwrap_or_else(JwtRole::new)))?;
     role.policies.iter_mut().for_each(normalize_policies);
+    // Sync the deprecated fields with their replacements, then normalize and validate the token settings.
     renamed!(change, role: policies token_policies, num_uses token_num_uses, ttl token_ttl,
         max_ttl token_max_ttl, period token_period, bound_cidrs token_bound_cidrs);
     role.settle_at(cx.store.feature_level())?;

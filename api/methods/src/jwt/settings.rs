@@ -105,6 +105,7 @@ impl Default for JwtAuthConfig {
 
 impl StoredRecord for JwtAuthConfig {
     const FOLDER: &str = "config";
+    // Seal-wrapped, if the mount has seal wrap.
     const WRAPPED: bool = true;
 }
 
@@ -197,6 +198,7 @@ impl JwtAuthConfig {
             }
         }
 
+        // An arc is one of the numbers of an OID.
         let is_arc = |arc: &str| {
             arc.parse::<u128>()
                 .is_ok_and(|number| number.to_string() == arc)

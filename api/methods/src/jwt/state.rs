@@ -33,6 +33,7 @@ pub(super) struct OidcStateKey(Secret);
 
 impl StoredRecord for OidcStateKey {
     const FOLDER: &str = "state-key";
+    // Seal-wrapped, if the mount has seal wrap.
     const WRAPPED: bool = true;
 }
 

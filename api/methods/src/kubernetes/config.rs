@@ -57,6 +57,7 @@ impl Default for KubernetesAuthConfig {
 
 impl StoredRecord for KubernetesAuthConfig {
     const FOLDER: &str = "config";
+    // Seal-wrapped, if the mount has seal wrap.
     const WRAPPED: bool = true;
 }
 

@@ -116,7 +116,7 @@ async fn fetch_annotation_metadata(
     Ok(annotations.collect())
 }
 
-/// Validates the token's claims and returns them. The signature is verified only if `pem_keys` is set.
+/// Validates the token's claims and returns them. The signature is verified here only if `pem_keys` is set; TokenReview checks it in any case.
 fn validated_claims(
     cx: Cx<'_>,
     config: &KubernetesAuthConfig,

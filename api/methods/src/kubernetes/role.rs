@@ -127,6 +127,7 @@ pub(super) async fn write_role(
     let old = find_role(cx, &change.name).await?;
     let mut role = change.apply_to(old)?;
     role.policies.iter_mut().for_each(normalize_policies);
+    // Sync the deprecated fields with their replacements. `settle_at` then normalizes and validates the token settings.
     renamed!(change, role: policies token_policies, num_uses token_num_uses, ttl token_ttl,
         max_ttl token_max_ttl, period token_period, bound_cidrs token_bound_cidrs);
     // `null` must not select the default, which could map later logins to other entities.

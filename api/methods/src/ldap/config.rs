@@ -139,6 +139,7 @@ with_token_settings! {
 
 impl StoredRecord for LdapAuthConfig {
     const FOLDER: &str = "config";
+    // Seal-wrapped, if the mount has seal wrap.
     const WRAPPED: bool = true;
 }
 
@@ -162,7 +163,7 @@ impl LdapAuthConfig {
         }))
     }
 
-    /// The form of a name that tokens and lockouts use at every feature level.
+    /// The form of a name that tokens and lockouts use at every feature level: lowercase as in version 0.2.0, unless names are case-sensitive.
     pub(super) fn legacy_folded_name(&self, name: &str) -> String {
         if self.case_sensitive_names {
             name.to_owned()
@@ -171,7 +172,7 @@ impl LdapAuthConfig {
         }
     }
 
-    /// The form of a name for consumers that fold its case again, such as the directory. A name whose lowercase form is ambiguous stays unchanged.
+    /// The form of a name for consumers that fold its case again, such as the directory: lowercase, unless Vault and version 0.2.0 lowercase it differently, as with `İ`. Such a name stays unchanged.
     pub(super) fn normalized_name(&self, name: &str) -> String {
         if self.case_sensitive_names {
             name.to_owned()
@@ -180,7 +181,7 @@ impl LdapAuthConfig {
         }
     }
 
-    /// The names under which a mapping for `name` can be stored, in the order in which they are tried.
+    /// The names under which a mapping for `name` can be stored, in the order in which they are tried: lowercase as in version 0.2.0, lowercase as in Vault, and the form that both have in common.
     pub(super) fn mapping_name_forms(&self, name: &str) -> Vec<String> {
         if self.case_sensitive_names {
             return vec![name.to_owned()];
@@ -385,6 +386,7 @@ pub(super) async fn write_config(
 ) -> Result<Response, Failure> {
     let mut config = change.apply_to(Some(LdapAuthConfig::load_or_default(cx).await?))?;
     config.normalize();
+    // Normalize and validate the token settings.
     config.settle_at(cx.store.feature_level())?;
     config.validate()?;
     config.check_feature_level(cx.store.feature_level())?;

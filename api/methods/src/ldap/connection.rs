@@ -1,4 +1,4 @@
-//! A connection to a directory, for one login.
+//! A connection to a directory, for one login, renewal or rotation.
 //!
 //! Invariants
 //! - Every request has a timeout, and a connection is limited in its lifetime and in the total size of its responses.
@@ -179,7 +179,7 @@ impl LdapConnection {
             .result_code)
     }
 
-    /// Returns all matching entries or fails: an omitted group could have a policy that denies access. Returns `None` if the base does not exist. A `page_size` of 0 disables paging.
+    /// Returns all matching entries of this server or fails: an omitted group could have a policy that denies access. References to other servers are ignored. Returns `None` if the base does not exist. A `page_size` of 0 disables paging.
     pub(super) async fn search(
         &mut self,
         search: LdapSearch<'_>,

@@ -122,7 +122,7 @@ impl<'a> LdapUserLookup<'a> {
         self.connection.bind(&bind_name, password).await
     }
 
-    /// Reads the entry of a user whom [`LdapUserLookup::bind_user`] accepted without a discovered entry. `userfilter` applies here too, and must find the same entry that was bound. An entry that the user may not read is `None`: that is not an outage, and an error would confirm the password.
+    /// Reads the entry of a user whom [`LdapUserLookup::bind_user`] accepted without a discovered entry. `userfilter` applies here too, and must find the entry that was used in the bind. An entry that the user may not read is `None`: that is not an outage, and an error would confirm the password.
     pub(super) async fn read_bound_user(&mut self, password: &str) -> Result<Option<LdapEntry>> {
         match self.find_bound_user(password).await {
             Err(error)
@@ -181,7 +181,7 @@ impl<'a> LdapUserLookup<'a> {
             return Ok(None);
         };
 
-        // The bound principal may belong to another user, so the password must be valid for this entry too.
+        // The principal name of the bind may belong to another user, so the password must be valid for this entry too.
         let is_bound = has_value(&entry, USER_PRINCIPAL_NAME, &principal)
             || (self.is_account_name(&entry) && self.connection.bind(&entry.dn, password).await?);
         Ok(is_bound.then_some(entry))

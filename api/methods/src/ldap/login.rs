@@ -40,7 +40,7 @@ pub(super) struct LdapLoginRequest {
     password: Secret,
 }
 
-/// Marks a name that has logged in before. If users cannot be searched for, only this distinguishes them from names that clients invent.
+/// Marks a name that has logged in before. If users cannot be searched for, only this distinguishes them from names that clients invent, which share their lockout counters.
 #[derive(Serialize, Deserialize)]
 struct KnownLdapUser {}
 
@@ -134,7 +134,7 @@ pub(super) async fn login(
     if config.username_as_alias
         && let Some(alias) = &mut grant.alias
     {
-        // Only this form finds both an imported alias and one of version 0.2.0.
+        // Only this form of the name matches both an imported alias and one that version 0.2.0 created.
         alias.name.clone_from(&typed_name);
     }
     // Renewals search for the spelling that found the user.
@@ -148,7 +148,7 @@ pub(super) async fn login(
     Ok(Ok(grant))
 }
 
-/// Whether `name` is valid as the key under which failed logins are counted.
+/// Whether `name` is valid as the key under which failed logins are counted. Keys that begin with `~` are the shared counters of unknown users.
 fn is_valid_username(name: &str) -> bool {
     mappings::is_storable_name(name) && !name.contains('/') && !name.starts_with('~')
 }
@@ -265,6 +265,7 @@ async fn build_grant(
         group_aliases: Vec::from_iter(groups),
         metadata: string_map([("username", name)]),
         token,
+        // `standing` is the stored name of the fingerprint.
         internal: string_map([("standing", fingerprint.as_str())]),
     })
 }

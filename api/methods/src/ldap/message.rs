@@ -49,6 +49,7 @@ impl<'a> LdapSearch<'a> {
             base: dn,
             is_subtree: false,
             deref_aliases: 0,
+            // The filter `(objectClass=*)`, which matches every entry.
             filter: b"\x87\x0bobjectClass",
             attributes,
         }
@@ -92,6 +93,7 @@ impl LdapRequest<'_> {
         };
         match self {
             Self::Bind { dn, password } => {
+                // The protocol version.
                 out.next().write_u8(3);
                 out.next().write_bytes(dn.as_bytes());
                 first_choice(out, password);
@@ -118,7 +120,7 @@ impl LdapRequest<'_> {
                 out.next().write_bytes(search.base.as_bytes());
                 out.next().write_enum(if search.is_subtree { 2 } else { 0 });
                 out.next().write_enum(search.deref_aliases);
-                // No `sizeLimit` or `timeLimit`, since the connection enforces both, and not `typesOnly`.
+                // No `sizeLimit` or `timeLimit`, since the connection limits bytes and time itself, and not `typesOnly`.
                 out.next().write_u8(0);
                 out.next().write_u8(0);
                 out.next().write_bool(false);

@@ -26,6 +26,7 @@ struct PendingBindPassword {
 
 impl StoredRecord for PendingBindPassword {
     const FOLDER: &str = "pending-bindpass";
+    // Seal-wrapped, if the mount has seal wrap.
     const WRAPPED: bool = true;
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Only a deliberately slow hash of a password is stored (`password.rs`).
-//! - Neither the response to a wrong password nor its timing reveals whether the user exists.
+//! - The response to a wrong password does not reveal whether the user exists. Nor does its timing, unless the user still has a bcrypt hash, whose cost differs.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -77,6 +77,7 @@ struct UserpassUser {
 
 impl StoredRecord for UserpassUser {
     const FOLDER: &str = "user";
+    // Seal-wrapped, if the mount has seal wrap.
     const WRAPPED: bool = true;
 }
 
@@ -127,6 +128,7 @@ fn apply_change(
     if let Some(cidrs) = &mut settings.bound_cidrs {
         addresses::normalize(cidrs);
     }
+    // Sync the deprecated fields with their replacements, then normalize and validate the token settings.
     renamed!(change, settings: bound_cidrs token_bound_cidrs, max_ttl token_max_ttl,
         policies token_policies, ttl token_ttl);
     settings.settle_at(cx.store.feature_level())?;
@@ -237,6 +239,7 @@ async fn login(
         Some(user) if is_password_valid => user,
         _ => {
             attempt.record_failure(cx)?;
+            // `Ok(Err(…))` rejects the login but commits the failure count.
             return Ok(Err(Failure::bad_request("invalid username or password")));
         }
     };

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Hashing runs in the CPU pool, on at most half of the processors, so other requests continue however many users log in.
-//! - A check takes as long for a user who does not exist as for one who does.
+//! - A check takes as long for a user who does not exist as for one who has an argon2id hash. A provided or imported bcrypt hash takes the time of its own cost.
 
 use std::{str::FromStr, sync::LazyLock, thread::available_parallelism};
 
@@ -25,7 +25,7 @@ static QUEUE_SLOTS: Semaphore = Semaphore::const_new(256);
 /// The hash that a password is checked against if the user does not exist.
 static DUMMY_HASH: LazyLock<Option<String>> = LazyLock::new(|| hash_password("").ok());
 
-/// A permit to hash one password. Acquiring it can take a while, so read the state that decides whether to hash only afterwards.
+/// A permit to hash one password. Acquiring it can take a while, so read the user's lockout state only afterwards.
 pub(super) struct PasswordHashPermit {
     _permit: SemaphorePermit<'static>,
     _queue_slot: SemaphorePermit<'static>,

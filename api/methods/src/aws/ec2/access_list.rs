@@ -1,4 +1,6 @@
 //! The identity access list: the nonce of each instance's first login, which later logins must repeat.
+//!
+//! A *migration* is a stop and start of the instance, which loses its nonce. With `allow_instance_migration`, it may then log in with a new one.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use jiff::Timestamp;
@@ -22,6 +24,7 @@ pub(in crate::aws) struct AccessListEntry {
     nonce: Secret,
     /// The nonce of the first login. It differs from `nonce` after a migration, which must not grant access to roles that disallow migration.
     first_nonce: Secret,
+    /// When the instance was last started, according to the identity document of its latest login.
     pending_time: String,
     created_ms: u64,
     updated_ms: u64,

@@ -88,6 +88,7 @@ pub(in crate::aws) struct AwsPublicCertificate {
 
 impl StoredRecord for AwsPublicCertificate {
     const FOLDER: &str = "certificate";
+    // A login lists these records, and is conditional on that listing.
     const VERSIONED: bool = true;
 }
 

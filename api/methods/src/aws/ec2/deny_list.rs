@@ -22,6 +22,7 @@ impl StoredRecord for DeniedTag {
     const FOLDER: &str = "roletag-denylist";
 }
 
+// Listings show the tag's value, not the hash under which it is stored.
 impl Labeled for DeniedTag {
     fn label(self) -> String {
         self.value

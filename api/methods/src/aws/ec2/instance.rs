@@ -1,4 +1,4 @@
-//! Describes an instance through the EC2 API, and checks it against a role's bounds.
+//! Describes an instance through the EC2 API, and checks it against a role's bounds: its `bound_*` constraints.
 
 use strongroom_cloud::aws::{partition, xml};
 use strongroom_kit::{Cx, Failure, fields::StringMap, table::is_generic_name};

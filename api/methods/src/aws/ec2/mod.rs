@@ -1,9 +1,9 @@
-//! EC2 instances: logins with an instance identity document, and a role's bounds on instances.
+//! EC2 instances: logins with an instance identity document, and a role's bounds (`bound_*` constraints) on instances.
 //!
 //! Invariants
 //! - A document is accepted only if a built-in or configured certificate verifies it, never one embedded in the message (`document.rs`).
-//! - An instance is accepted only while EC2 reports it as running, in the account that it claims (`instance.rs`).
-//! - Any process on an instance can read its document, so only the first one to log in can log in again (`access_list.rs`).
+//! - A login or renewal is accepted only while EC2 reports the instance as running, in the account that it claims (`instance.rs`).
+//! - Any process on an instance can read its document, so only the first one to log in can log in again (`access_list.rs`). That holds until the instance's entry is removed or, with `allow_instance_migration`, until the instance is restarted.
 
 use std::time::Duration;
 

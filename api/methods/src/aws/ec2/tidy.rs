@@ -13,6 +13,7 @@ use super::{access_list::AccessListEntry, deny_list::DeniedTag, expiration::Expi
 pub(in crate::aws) const TIDY_INTERVAL: Duration = Duration::from_secs(3600);
 /// Maximum number of entries that one transaction removes.
 const BATCH_SIZE: usize = 256;
+/// The default `safety_buffer` of a tidy request, for both lists.
 const MANUAL_SAFETY_BUFFER: Seconds = Seconds(72 * 3600);
 
 /// Settings of the hourly removal of a list's expired entries.
