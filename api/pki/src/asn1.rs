@@ -47,7 +47,7 @@ pub(crate) fn to_oid(id: StaticOid) -> ObjectIdentifier {
     ObjectIdentifier::from_slice(id)
 }
 
-/// Parses a dotted OID such as `1.3.6.1`. Returns `None` if it is malformed or cannot be encoded.
+/// Parses a dotted OID such as `1.3.6.1`. Returns `None` if it is malformed, or has more than 32 arcs or an arc of more than 32 bits.
 pub(crate) fn parse_oid(text: &str) -> Option<ObjectIdentifier> {
     let arcs: Option<Vec<u64>> = text.split('.').map(|arc| arc.parse().ok()).collect();
     let arcs = arcs?;
@@ -130,11 +130,11 @@ fn write_directory_string(der: DERWriter<'_>, text: &str) {
     }
 }
 
-/// Times from the start of 1950 until the start of 2050 are encoded as `UTCTime`.
+/// Times from this one until before [`YEAR_2050_UNIX_SECS`] are encoded as `UTCTime`.
 const YEAR_1950_UNIX_SECS: i64 = -631_152_000;
 const YEAR_2050_UNIX_SECS: i64 = 2_524_608_000;
 
-/// A time after the year 9999 cannot be encoded. It becomes the last second of that year, which means no expiration (RFC 5280 §4.1.2.5).
+/// A time outside the range of `jiff`, which ends just before the last day of the year 9999, becomes the last second of that year. That means no expiration (RFC 5280 §4.1.2.5).
 fn format_time(seconds: i64, pattern: &str) -> String {
     match Timestamp::from_second(seconds) {
         Ok(time) => time.strftime(pattern).to_string(),
@@ -252,6 +252,7 @@ impl SubjectAltNames {
             ));
         }
 
+        // The tags of `GeneralName`: 0 is `otherName`, 1 email, 2 DNS, 6 URI and 7 IP address.
         let value = sequence(|der| {
             for (id, text) in others {
                 der.next().write_tagged_implicit(Tag::context(0), |der| {

@@ -1,8 +1,8 @@
 //! The stored issuers and keys of a mount, and the resolution of references to them.
 //!
 //! Invariants
-//! - A private key is a separate, seal-wrapped record. The key's metadata is not secret.
-//! - Names are unique: the registry holds all of them, and every change of issuers or keys writes it.
+//! - A private key is a separate record, which is declared as seal-wrapped. The key's metadata is not secret.
+//! - Issuer names are unique, and so are key names: [`PkiRegistry`] holds all of them, and adding, renaming or removing an issuer or key writes it.
 //! - Loading a signing issuer reads three records, however many issuers, keys and certificates there are.
 
 use std::collections::BTreeMap;
@@ -153,18 +153,21 @@ pub(crate) struct PkiIssuer {
     pub(crate) certificate: String,
     /// ID of the issuer's key. Empty if the key is not in this mount.
     pub(crate) key_id: String,
-    /// ID of the issuer's CRL. Issuers with the same subject and key share one: see [`compute_crl_id`].
+    /// ID of the issuer's CRL, not the CRL itself. Issuers with the same subject and key share one: see [`compute_crl_id`].
     pub(crate) crl: String,
     /// Issuer IDs from this issuer up to its root, as far as the mount has them.
     pub(crate) chain: Vec<String>,
     /// Issuer IDs that an operator has set to replace `chain`. Empty if there are none.
     pub(crate) manual_chain: Vec<String>,
+    /// The setting `leaf_not_after_behavior`.
     pub(crate) leaf_not_after: LeafNotAfterBehavior,
+    /// The stored [`ISSUER_USAGES`]. Read them through [`PkiIssuer::effective_usages`].
     pub(crate) usage: Vec<String>,
     /// Signature algorithm for CRLs and OCSP responses. Empty selects the key's default.
     pub(crate) revocation_signature_algorithm: String,
     /// Revocation time, in milliseconds since the Unix epoch. 0 if the issuer is not revoked.
     pub(crate) revoked_at: u64,
+    /// The issuer's own URLs. If it has none, the mount's apply.
     pub(crate) urls: PkiUrlsConfig,
 }
 
@@ -223,6 +226,7 @@ impl PkiKeyMetadata {
     }
 }
 
+/// The private part of an issuer key. `kind` and `bits` are as in [`PkiKeyMetadata`].
 #[derive(Serialize, Deserialize)]
 struct PkiKeySecret {
     kind: String,
@@ -236,6 +240,7 @@ struct PkiKeySecret {
 
 impl StoredRecord for PkiKeySecret {
     const FOLDER: &str = "secret";
+    /// The record is seal-wrapped.
     const WRAPPED: bool = true;
 }
 
@@ -454,7 +459,7 @@ pub(crate) async fn store_issuer_if_new(
     Ok((id, true))
 }
 
-/// Marks an imported issuer as revoked if this mount has revoked its certificate. `registry` must contain the rest of its bundle.
+/// Marks an imported issuer as revoked if this mount has revoked its certificate before. `registry` must already contain the other issuers of the imported PEM bundle.
 pub(crate) async fn restore_revocation(
     cx: Cx<'_>,
     registry: &PkiRegistry,

@@ -34,11 +34,12 @@ pub(crate) async fn update_config(
         .unwrap_or_default();
     let mut config = change.apply_to(Some(old.clone()))?;
 
+    // `revoked_safety_buffer` follows `safety_buffer` unless it was set to another value.
     if change.has_field("safety_buffer") && !change.has_field("revoked_safety_buffer") {
         if old.revoked_safety_buffer == old.safety_buffer {
             config.revoked_safety_buffer = config.safety_buffer;
         } else if old.revoked_safety_buffer == PkiAutoTidyConfig::default().revoked_safety_buffer {
-            // Version 0.1.0 left it at its default. If the operator chose that value, it must not shrink.
+            // Version 0.1.0 left it at its default, which cannot be told from an operator's choice of that value. So it may grow, but not shrink.
             config.revoked_safety_buffer = config.safety_buffer.max(old.revoked_safety_buffer);
         }
     }
@@ -55,7 +56,7 @@ pub(crate) async fn update_config(
     })
 }
 
-/// When automatic tidying last finished, milliseconds since the Unix epoch.
+/// The start of the last poll in which automatic tidy finished, in milliseconds since the Unix epoch.
 #[derive(Serialize, Deserialize)]
 struct LastAutoTidyTime(u64);
 
@@ -63,13 +64,13 @@ impl StoredRecord for LastAutoTidyTime {
     const FOLDER: &str = "auto-tidy";
 }
 
-/// How long one poll may remove certificates. Its `now_ms` does not advance, and a CRL's `Last-Modified` is at most 300 seconds later than that.
+/// How long one poll, a run of [`run_periodic_tasks`], may remove certificates. All its CRL changes carry the time of its start, and their `Last-Modified` may be up to 300 seconds later. They must be committed before that date is reached: see `next_last_modified` in `crl_log.rs`.
 const MAX_POLL_DURATION: Duration = Duration::from_secs(200);
 
-/// The leader's periodic task: removes expired ACME nonces, resumes a pending tidy, and runs automatic tidy.
+/// The leader's periodic task: removes expired ACME nonces, continues a tidy that a request left unfinished, and runs automatic tidy.
 pub(crate) async fn run_periodic_tasks(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let deadline = Instant::now() + MAX_POLL_DURATION;
-    // A failure here must not hold up tidy.
+    // A failure here must not hold up tidy, so it is returned at the end.
     let nonce_result = acme::remove_expired_nonces(cx).await;
     Box::pin(tidy::resume_pending(cx, deadline)).await?;
     Box::pin(tidy_if_due(cx, deadline)).await?;
@@ -79,6 +80,7 @@ pub(crate) async fn run_periodic_tasks(cx: Cx<'_>, (): ()) -> Result<(), Failure
 
 /// Runs automatic tidy if it is due. A round that reaches the deadline continues [`POLL_INTERVAL`] later.
 async fn tidy_if_due(cx: Cx<'_>, deadline: Instant) -> Result<(), Failure> {
+    // The startup backoff counts from this process's first poll, of any mount.
     static FIRST_POLL_MS: OnceLock<u64> = OnceLock::new();
     let now_ms = cx.request.now_ms;
     let uptime_secs = FIRST_POLL_MS.get_or_init(|| now_ms).abs_diff(now_ms) / 1000;

@@ -80,7 +80,7 @@ macro_rules! with_subject {
     };
 }
 
-/// Adds the fields that limit what a new CA certificate can be used for.
+/// Like `with_subject!`, and adds the fields that limit what a new CA certificate can be used for.
 macro_rules! with_ca_extensions {
     (
         $(#[$attribute:meta])*
@@ -299,7 +299,7 @@ async fn resolve_ca_key(
     }
 }
 
-/// Converts `max_path_length`. `None` means no limit, which a request writes as -1.
+/// Converts `max_path_length`. `None` means no limit, which a request writes as -1. Any other value outside `u32` has the same effect.
 fn parse_path_length(requested: Option<i64>) -> Option<u32> {
     requested.and_then(|length| u32::try_from(length).ok())
 }
@@ -348,7 +348,7 @@ pub(crate) async fn generate_root(
     create_root(cx, params, None).await
 }
 
-/// Generates a root CA for `root/replace`, named `next` by default.
+/// Handles `root/rotate`: generates a root CA, named `next` by default, which `root/replace` can later make the default issuer.
 pub(crate) async fn rotate_root(
     cx: Cx<'_>,
     params: GenerateRootRequest,
@@ -678,6 +678,7 @@ fn intermediate_template(
     signer: &SigningIssuer,
 ) -> Result<CertificateTemplate, Failure> {
     let issuer = x509::parse_certificate(&signer.certificate_der)?;
+    // A CA certificate is truncated to its issuer's validity, unless the issuer or the request enforces the issuer's setting.
     let behavior = match signer.issuer.leaf_not_after {
         configured
             if configured == LeafNotAfterBehavior::AlwaysEnforceErr
@@ -752,7 +753,7 @@ pub(crate) struct SignSelfIssuedResponse {
     issuing_ca: String,
 }
 
-/// Cross-signs a self-issued CA certificate, so that relying parties that trust the issuer trust that CA too. Only the issuer's name, key identifier and URLs change.
+/// Cross-signs a self-issued CA certificate, so that relying parties that trust the issuer trust that CA too. Only the issuer's name, key identifier and URLs change, and the signature. The result is not stored, and is not checked against the issuer's validity period, path length or name constraints.
 pub(crate) async fn sign_self_issued(
     cx: Cx<'_>,
     params: SignSelfIssuedRequest,

@@ -1,7 +1,6 @@
 //! Keeps the exact subject of a CA that is renewed or cross-signed.
 //!
-//! Certificates name their issuer by its encoded subject, so the same attributes in another order, or in another string type, are another
-//! CA. Version 0.1.0 ordered attributes differently from Vault, and an imported CA may have any encoding.
+//! Certificates name their issuer by its encoded subject, so the same attributes in another order, or in another string type, are another CA. Version 0.1.0 ordered attributes differently from Vault (the *legacy* order), and an imported CA may have any encoding. A new CA certificate therefore reuses the subject of its *predecessor*, the certificate that it renews or replaces, if there is one.
 
 use strongroom_kit::{Cx, Failure};
 use x509_parser::{
@@ -40,7 +39,7 @@ pub(crate) async fn subject_der_for_csr(
     let mut search = PredecessorSearch::new(subject, csr.public_key().raw);
     search.search_issuers(cx).await?;
     if search.legacy_subject != search.standard_subject && !search.has_same_key() {
-        // Only a CA whose subject was encoded by version 0.1.0 sends such a CSR.
+        // A CSR in the legacy order is assumed to come from a CA that version 0.1.0 created.
         if csr.subject().as_raw() == search.legacy_subject {
             return Ok(search.legacy_subject);
         }
@@ -70,6 +69,7 @@ pub(crate) fn subjects_differ_in_encoding(
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct PredecessorRank {
     has_same_key: bool,
+    /// Whether the candidate is the mount's default issuer.
     is_default: bool,
     not_before: i64,
 }
@@ -125,6 +125,7 @@ impl<'a> PredecessorSearch<'a> {
         Ok(true)
     }
 
+    /// Makes the certificate `der` the best candidate, if it is a predecessor and outranks the current one.
     fn consider(&mut self, der: &[u8], is_default: bool) -> Result<(), Failure> {
         let ca = x509::parse_certificate(der)?;
         let has_same_key = ca.public_key().raw == self.public_key_der;

@@ -44,12 +44,12 @@ pub(crate) async fn list_serials(cx: Cx<'_>) -> Result<Vec<String>, Failure> {
     cx.store.list(FOLDER).await
 }
 
-/// Converts a serial number to its stored form. Clients may also write it with hyphens or in uppercase.
+/// Converts a serial number to its stored form: lowercase hexadecimal with colons. Clients may also write it with hyphens or in uppercase.
 pub(crate) fn normalize_serial(serial: &str) -> String {
     serial.trim().replace('-', ":").to_ascii_lowercase()
 }
 
-/// Marks the backfill of the expiry index as complete if the mount has no certificates.
+/// Marks the [backfill](crate::time_index) of the expiry indexes as complete if the mount has no certificates.
 pub(crate) async fn skip_backfill_if_empty(cx: Cx<'_>) -> Result<(), Failure> {
     if time_index::is_enabled(cx)
         && TimeIndexBackfill::resume(cx, BACKFILL_NAME, 0)

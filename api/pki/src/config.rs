@@ -156,7 +156,7 @@ async fn set_default_issuer(
         Failure::BadRequest(format!("Error resolving issuer reference: {reason}"))
     })?;
     if id != registry.default_issuer {
-        // `crl` now returns another CRL, which must not look older to a conditional request.
+        // The endpoint `crl` now returns another issuer's CRL. A rebuild gives it a new `Last-Modified`, so that `If-Modified-Since` does not keep a client on the old one.
         revocation::rebuild_crl(cx, &cx.store.get_or_not_found::<PkiIssuer>(id).await?.crl).await?;
         registry.default_issuer = id.to_owned();
     }

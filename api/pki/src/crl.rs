@@ -1,8 +1,10 @@
 //! Builds and serves an issuer's complete and delta CRLs.
 //!
+//! Signed CRLs are not stored. Storage has the revocations and each CRL's [state](crate::crl_log), and a node builds and signs a CRL when it is requested.
+//!
 //! Invariants
-//! - A CRL is determined by stored data: every node builds the same one, apart from its signature.
-//! - A complete CRL lists the revocations up to its own time, and the delta CRL lists the later ones.
+//! - The number, times and entries of a CRL are determined by stored data, so all nodes agree on them. The exception is a request that finds the complete CRL about to expire: it records a rebuild, and signs with the new number before that is committed.
+//! - A complete CRL lists the revocations up to its own time, and the delta CRL lists the later ones. With the setting `disable`, both are empty.
 
 use std::sync::Arc;
 
@@ -40,14 +42,14 @@ struct CrlSnapshot {
 }
 
 impl CrlSnapshot {
-    /// Reads the state and settings, and renews the complete CRL if it is about to expire.
+    /// Reads the state and settings. If the complete CRL is about to expire, it records a rebuild in the request's transaction, even for a read request.
     async fn load(cx: Cx<'_>, crl_id: &str, kind: CrlKind) -> Result<Self, Failure> {
         let (mut state, config) = load_state_and_config(cx, crl_id).await?;
         let expiry = duration_secs(&config.expiry);
         let grace = duration_secs(&config.auto_rebuild_grace_period).min(expiry / 2);
         let is_due = cx.request.now_ms >= add_seconds(state.complete_at, expiry - grace);
 
-        // Take the entries from committed positions only, because this request's renewal may fail to commit.
+        // Take the entries from committed positions only, because this request's rebuild may fail to commit.
         let base = if is_due {
             state.delta_position()
         } else {
@@ -82,7 +84,7 @@ impl CrlSnapshot {
     }
 }
 
-/// Reads the state and the settings as of one moment: a CRL number must never be signed with the settings of another number.
+/// Reads the state and the settings as of one moment: a CRL number must never be signed with the settings of another number. Fails with a write conflict if the settings keep changing.
 async fn load_state_and_config(
     cx: Cx<'_>,
     crl_id: &str,
@@ -196,7 +198,7 @@ async fn build_crl(
             .as_raw()
             .to_vec(),
         this_update: time::ms_to_secs(version.position.changed_at_ms),
-        // A delta is of no use without its complete CRL.
+        // A delta is of no use without its complete CRL, so both expire at the same time.
         next_update: time::ms_to_secs(add_seconds(
             crl_state.complete_at,
             duration_secs(&config.expiry),
@@ -215,7 +217,7 @@ async fn build_crl(
     Ok(Ok(Arc::new(SignedCrl::new(der, modified))))
 }
 
-/// The extensions of every CRL. A delta has the number of its complete CRL as `base`.
+/// The extensions of every CRL. For a delta CRL, `base_number` is the number of its complete CRL.
 pub(crate) fn standard_extensions(
     signer: &SigningIssuer,
     number: u64,
@@ -231,6 +233,7 @@ pub(crate) fn standard_extensions(
     Ok(extensions)
 }
 
+/// The Freshest CRL extension, with the URLs of the delta CRL. `None` if there are no URLs.
 async fn freshest_crl_extension(
     cx: Cx<'_>,
     signer: &SigningIssuer,
@@ -250,7 +253,7 @@ async fn freshest_crl_extension(
     )))
 }
 
-/// The CRL that the request's path names.
+/// The CRL that the request's path names. It is empty if the path names no issuer and the mount has no default.
 async fn crl_for_request_path(cx: Cx<'_>) -> CrlBuildResult {
     let issuer_ref = issuer_in_path(cx).unwrap_or_default();
     if issuer_ref.is_empty() && PkiRegistry::load(cx).await?.default_issuer.is_empty() {
@@ -265,7 +268,7 @@ async fn crl_for_request_path(cx: Cx<'_>) -> CrlBuildResult {
     current_crl(cx, issuer_ref, kind).await
 }
 
-/// Adds `Last-Modified`, against which the API evaluates `If-Modified-Since`. A CRL that changes more than once in a second gets a date in the future. The header is omitted until that date is reached.
+/// Adds `Last-Modified`, against which the core evaluates `If-Modified-Since`. The date may be in the future, because each version of a CRL gets a later second than the one before. The header is omitted until that date is reached.
 fn with_last_modified(cx: Cx<'_>, crl: &SignedCrl, mut response: Response) -> Response {
     if !crl.der.is_empty() && crl.last_modified <= time::ms_to_secs(cx.request.now_ms) {
         let date = time::secs_to_http_date(crl.last_modified);

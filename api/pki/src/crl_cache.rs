@@ -3,7 +3,7 @@
 //! Invariants
 //! - Concurrent requests for one CRL wait for a single build.
 //! - A new version of a CRL replaces the old one, so a busy issuer does not evict the CRLs of others.
-//! - A request gets the version that it has read from storage, or one that was read after the request arrived.
+//! - A request gets the version that it has read from storage, or a newer one that was read after the request arrived at the cache.
 
 use std::{
     collections::BTreeMap,
@@ -51,7 +51,7 @@ impl SignedCrl {
     }
 }
 
-/// A CRL, or a permanent error: building this version again would fail in the same way.
+/// A CRL or an error. Only errors that would recur for the same version are cached.
 pub(crate) type CrlBuildResult = Result<Arc<SignedCrl>, Failure>;
 
 /// Identifies the content of a CRL.
@@ -62,16 +62,19 @@ pub(crate) struct CrlVersion {
     pub(crate) is_committed: bool,
 }
 
+/// What is cached for one CRL, complete or delta.
 #[derive(Default)]
 struct CrlCacheSlot {
     built: Option<(CrlVersion, CrlBuildResult)>,
-    /// [`CrlCache::use_count`] before the version of `built` was read from storage.
+    /// [`CrlCache::tick`] before the version of `last_build` was read from storage.
     read_at_use: u64,
     entries: Option<Arc<EncodedCrlEntries>>,
 }
 
 struct CrlCache {
+    /// By mount accessor, CRL ID and kind of CRL.
     entries: BTreeMap<String, CrlCacheEntry>,
+    /// A logical clock, which advances whenever a request arrives at the cache.
     use_count: u64,
 }
 
@@ -86,7 +89,7 @@ struct CrlCacheEntry {
 pub(crate) struct CrlCacheGuard {
     cache_key: String,
     slot: OwnedMutexGuard<CrlCacheSlot>,
-    /// [`CrlCache::use_count`] when the request began to wait, and when it got the lock.
+    /// [`CrlCache::tick`] when the request began to wait, and when it got the lock.
     arrived_at_use: u64,
     locked_at_use: u64,
 }
@@ -152,6 +155,7 @@ fn lock_cache() -> MutexGuard<'static, CrlCache> {
 }
 
 impl CrlCache {
+    /// Returns the slot of `cache_key`, which it creates if necessary and marks as recently used, and the new tick.
     fn touch_slot(&mut self, cache_key: &str) -> (Arc<tokio::sync::Mutex<CrlCacheSlot>>, u64) {
         if !self.entries.contains_key(cache_key) && self.entries.len() >= MAX_CACHED_CRLS {
             self.evict_other_than(cache_key);
@@ -174,7 +178,7 @@ impl CrlCache {
         }
     }
 
-    /// Evicts the least recently used entry.
+    /// Evicts the least recently used entry, except that of `cache_key`.
     fn evict_other_than(&mut self, cache_key: &str) -> Option<CrlCacheEntry> {
         let others = self.entries.iter().filter(|(other, _)| *other != cache_key);
         let oldest = others.min_by_key(|(_, entry)| entry.last_use)?.0.clone();

@@ -1,4 +1,4 @@
-//! The encoded entries of a CRL. A node lists the revocations once, and then reads only what has changed.
+//! The encoded entries of a CRL. A node lists all stored revocations once, and afterwards reads only the [logged changes](crate::crl_log), unless the log lacks them or another listing is cheaper.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ const MIN_CHANGES_BEFORE_LISTING: u64 = 1000;
 /// The revocations between two committed positions, oldest first.
 #[derive(Default)]
 pub(crate) struct EncodedCrlEntries {
-    /// `None` for a complete CRL.
+    /// The position of the complete CRL that a delta continues. `None` for a complete CRL.
     since: Option<CrlPosition>,
     until: CrlPosition,
     der: Vec<u8>,
@@ -27,12 +27,12 @@ pub(crate) struct EncodedCrlEntries {
     index: Vec<(u64, usize)>,
 }
 
-/// Which entries a CRL has.
+/// Which entries a CRL has: the revocations after `since`, up to and including `until`.
 pub(crate) struct CrlEntrySpan {
     /// `None` for a complete CRL.
     pub(crate) since: Option<CrlPosition>,
     pub(crate) until: CrlPosition,
-    /// The number of all revocations of the issuer, if it is known.
+    /// The number of all stored revocations with this CRL ID, if it is known.
     pub(crate) total_revocations: Option<u64>,
 }
 
@@ -124,7 +124,7 @@ impl EncodedCrlEntries {
 
     fn with_changes(&self, changes: &[CrlChange], until: CrlPosition) -> Self {
         let removed = changes.iter().flat_map(|change| &change.removed);
-        // Imported revocations may have the same time.
+        // Imported revocations may have the same time, so an entry is identified by its time and its encoding.
         let mut removed: Vec<_> = removed
             .filter_map(|entry| Some((entry.at, entry_der(&entry.serial, entry.at)?)))
             .collect();

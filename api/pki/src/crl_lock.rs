@@ -1,4 +1,4 @@
-//! Queues the revocations and tidy steps of a mount on the leader. They all rewrite the state of a CRL, and would conflict otherwise.
+//! Queues a mount's revocations of certificates, and the batches in which tidy removes certificates, on the leader. They all rewrite the state of a CRL, and would conflict otherwise.
 //!
 //! Correctness does not depend on the lock: each commit is still conditional on what it has read.
 

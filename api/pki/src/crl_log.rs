@@ -1,10 +1,11 @@
 //! The stored state of a CRL, and the log of its recent changes, from which a node updates the entries that it has in memory.
 //!
+//! A *change* is a revocation, a removal of revocations by tidy, or a *rebuild*, which advances the complete CRL to the latest change and so empties the delta CRL. Nothing is signed here.
+//!
 //! Invariants
-//! - Every change of a CRL's entries is [recorded](record_change) in the same command, and takes the next CRL number.
+//! - Every change of a CRL's entries is [recorded](record_change) in the same command, and takes the next CRL number. Only an import writes entries first, and the state [afterwards](start_imported_crl).
 //! - The times of a CRL's changes increase strictly, even if the clocks of the nodes disagree.
-//! - The log is only an optimization. It lacks changes made at feature level 1, and a restore replaces it. So a digest chains all changes,
-//!   and [`changes_between`] returns them only if they lead to exactly the state that was requested.
+//! - The log is only an optimization. It lacks changes made at feature level 1, and a restore may replace it with another history. So each change has a digest that covers all earlier ones, and [`changes_between`] returns changes only if they lead to exactly the requested position.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
@@ -17,14 +18,14 @@ const RETAINED_CHANGES: u64 = 1 << 16;
 /// Seconds by which `Last-Modified` may be later than a change. More than a request can be in flight, plus the clock skew between nodes.
 const MAX_LAST_MODIFIED_LEAD_SECS: i64 = 300;
 
-/// The state of the CRLs of an issuer.
+/// The state of an issuer's complete and delta CRLs, stored under their CRL ID.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct CrlStateRecord {
-    /// The latest CRL number. Every revocation and every rebuild increments it.
+    /// The latest CRL number, which is that of the delta CRL. Every change increments it.
     number: u64,
     /// Time of the latest change, in milliseconds since the Unix epoch.
     changed_at: u64,
-    /// Number of the complete CRL.
+    /// CRL number of the complete CRL.
     complete: u64,
     /// Time of the complete CRL, in milliseconds since the Unix epoch. It lists the revocations up to this time.
     pub(crate) complete_at: u64,
@@ -34,7 +35,7 @@ pub(crate) struct CrlStateRecord {
     /// Stamp of the complete CRL. `None` at feature level 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     complete_stamp: Option<CrlChangeStamp>,
-    /// The number of revocations. `None`: they have not been counted since feature level 1.
+    /// The number of stored revocations. `None`: the CRL was changed at feature level 1, and they have not been counted since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) size: Option<u64>,
 }
@@ -43,14 +44,16 @@ impl StoredRecord for CrlStateRecord {
     const FOLDER: &str = "crl";
 }
 
+/// What feature level 2 adds to the number and time of a change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct CrlChangeStamp {
+    /// See [`CrlPosition::digest`].
     digest: String,
     /// `Last-Modified`, in seconds since the Unix epoch.
     modified: i64,
 }
 
-/// A point in the history of a CRL.
+/// A point in the history of a CRL: the state after the change with this CRL number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CrlPosition {
     pub(crate) number: u64,
@@ -89,12 +92,12 @@ impl CrlStateRecord {
         Ok(cx.store.get(crl_id).await?.unwrap_or_default())
     }
 
-    /// Records a rebuild of the complete CRL that follows exactly this state.
+    /// Records a rebuild of the complete CRL that follows exactly this state. Unlike [`record_change`], it does not read the state again.
     pub(crate) fn record_rebuild(self, cx: Cx<'_>, crl_id: &str) -> Result<Self, Failure> {
         append_change(cx, crl_id, self, None, Vec::new(), true)
     }
 
-    /// The position of the delta CRL.
+    /// The position of the delta CRL, which is that of the latest change.
     pub(crate) fn delta_position(&self) -> CrlPosition {
         CrlPosition::new(self.number, self.changed_at, self.stamp.as_ref())
     }
@@ -119,6 +122,7 @@ impl CrlStateRecord {
     }
 }
 
+/// A change without a stamp gets the latest date that it could have had.
 fn last_modified(stamp: Option<&CrlChangeStamp>, changed_at_ms: u64) -> i64 {
     stamp.map_or_else(|| max_last_modified(changed_at_ms), |stamp| stamp.modified)
 }
@@ -144,6 +148,7 @@ impl CrlPosition {
         }
     }
 
+    /// The position after `change`.
     fn followed_by(&self, change: &CrlChange) -> Result<Self, Failure> {
         let mut input =
             format!("{},{},{},", self.number, self.changed_at_ms, self.digest).into_bytes();
@@ -160,7 +165,7 @@ fn log_slot_path(crl_id: &str, number: u64) -> String {
     format!("{crl_id}/{}", number % RETAINED_CHANGES)
 }
 
-/// Records a change of a CRL, and returns its new state. With `rebuilds_complete`, the complete CRL is rebuilt and the delta starts empty.
+/// Records a change of a CRL, and returns its new state. `added` is the serial number that it revokes. With `rebuilds_complete`, the change is also a rebuild.
 pub(crate) async fn record_change(
     cx: Cx<'_>,
     crl_id: &str,
@@ -187,7 +192,7 @@ pub(crate) fn start_imported_crl(
     size: u64,
 ) -> Result<(), Failure> {
     let old = CrlStateRecord {
-        // 0 stands for a CRL without entries.
+        // At number 0, `append_change` would take the CRL for a new one and reset its size.
         number: number.max(1),
         changed_at: last_revoked_ms,
         size: Some(size),

@@ -237,6 +237,7 @@ impl RequestedCrlEntry {
 }
 
 fn parse_extensions(requested: &[RequestedCrlExtension]) -> Result<Vec<DerExtension>, Failure> {
+    // The server writes these extensions itself.
     let reserved = [
         asn1::AUTHORITY_KEY_ID,
         asn1::CRL_NUMBER,

@@ -14,9 +14,9 @@ use crate::{
     x509,
 };
 
-/// The number of certificates that one command removes. A revoked certificate adds about a kilobyte to the command.
+/// The number of certificates in one step, which is one command. A revoked certificate adds about a kilobyte to the command.
 const BATCH_SIZE: usize = 100;
-/// How often a step is attempted. Its commit conflicts with a concurrent rebuild of the same CRL.
+/// Maximum number of attempts to commit a step, which conflicts with a concurrent rebuild of the same CRL.
 const MAX_COMMIT_ATTEMPTS: usize = 16;
 
 /// Indexes up to `limit` further certificates, and commits its progress. Returns whether all are indexed.
@@ -39,24 +39,26 @@ pub(crate) async fn backfill(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> 
     Ok(true)
 }
 
-/// The removal of expired certificates.
+/// The removal of expired certificates in one [round](crate::tidy) of tidy.
 #[derive(Default)]
 pub(crate) struct ExpiredCertificateSweep {
-    /// Certificates that expired before this time are removed; `None`: none are.
+    /// Unrevoked certificates that expired before this time, in seconds since the Unix epoch, are removed; `None`: none are.
     cutoff: Option<i64>,
     /// Like `cutoff`, for revoked certificates. They are kept as long as their revocation, because only the certificate records the expiry.
     revoked_cutoff: Option<i64>,
     /// No candidate is accepted after this time.
     deadline: Option<Instant>,
-    /// The stored tidy operation that this sweep continues. Each step is conditional on it.
+    /// The stored operation that this sweep continues in the background, if any. Each step commits only if that has not been cancelled or replaced.
     pending: Option<TidyCutoffs>,
     is_cancelled: bool,
     candidate_count: u64,
+    /// The candidates of the next step.
     batch: Vec<ExpiryCandidate>,
     pub(crate) removed_certificates: u64,
     pub(crate) removed_revocations: u64,
 }
 
+/// A certificate that may be due for removal.
 struct ExpiryCandidate {
     serial: String,
     /// `None`: the certificate is not stored.
@@ -74,7 +76,7 @@ impl ExpiredCertificateSweep {
         }
     }
 
-    /// Stops the sweep at `deadline`, or when `pending` is cancelled or replaced.
+    /// Stops the sweep at `deadline`, or when `background_operation` is cancelled or replaced.
     pub(crate) fn with_bounds(
         self,
         deadline: Option<Instant>,
@@ -190,7 +192,7 @@ impl ExpiredCertificateSweep {
         Err(Failure::Overtaken)
     }
 
-    /// Removes the candidates that are due, and gives their CRLs new numbers. Returns the counts of certificates and revocations.
+    /// Removes the candidates that are due, indexes the others again, and records a rebuild of each CRL that loses entries. Returns the counts of removed certificates and revocations.
     async fn write_batch(&self, cx: Cx<'_>) -> Result<(u64, u64), Failure> {
         let mut certificates = 0;
         let mut revocations = 0;

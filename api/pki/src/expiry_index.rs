@@ -1,4 +1,4 @@
-//! The two indexes of certificates by expiry.
+//! The two [time indexes](crate::time_index) of certificates by expiry.
 //!
 //! Revoked certificates have an index of their own, so that a tidy of one kind does not read the other.
 
@@ -8,6 +8,7 @@ use crate::time_index::{TimeIndex, TimeIndexBackfill};
 
 pub(crate) const UNREVOKED: TimeIndex = TimeIndex("certs");
 pub(crate) const REVOKED: TimeIndex = TimeIndex("revoked");
+/// The name under which the progress of the backfill is stored. One backfill serves both indexes.
 pub(crate) const BACKFILL_NAME: &str = "certs";
 
 /// Indexes a stored certificate.

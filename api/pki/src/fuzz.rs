@@ -77,7 +77,7 @@ static MOUNT: LazyLock<std::sync::Mutex<TestMount<'static>>> = LazyLock::new(|| 
     mount.into()
 });
 
-/// Runs a future that is ready at once. Software keys and an in-memory mount never wait.
+/// Runs a future that is ready at once. An in-memory mount never waits, nor does signing a small input with an Ed25519 key.
 fn poll_once<T>(future: impl Future<Output = T>) -> T {
     let result = match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => Some(result),

@@ -1,8 +1,8 @@
-//! Stores the keys, issuers, certificates and revocations of another server, with their IDs and times.
+//! Stores the keys, issuers, certificates and revocations that `strongroom operator import` reads from another server, with their IDs and times.
 //!
 //! Invariants
 //! - No CRL is built. The state of each is written once, by [`PkiMountImport::finish`].
-//! - Certificates and revocations are indexed as they are stored, and are never read again.
+//! - Certificates and revocations are indexed as they are stored, and the import does not read them again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,7 @@ pub use crate::acme::import::{
 #[allow(deprecated)]
 pub use crate::compat::import::*;
 
-/// The CRL ID of revocations that no issuer publishes.
+/// The CRL ID of revocations that are on no issuer's CRL.
 const UNASSIGNED_CRL_ID: &str = "unassigned";
 
 /// An issuer of the other server.
@@ -65,6 +65,7 @@ struct ImportedIssuerSummary {
     ca_chain: Vec<Vec<u8>>,
 }
 
+/// The arguments of [`crl_log::start_imported_crl`] for one CRL, as far as they have been collected.
 #[derive(Default)]
 struct ImportedCrlState {
     number: u64,
@@ -167,7 +168,7 @@ impl PkiMountImport {
         }
     }
 
-    /// Adds a revoked certificate in DER. `issuer_id` may be empty or stale. One without an issuer goes on the default issuer's CRL.
+    /// Adds a revoked certificate in DER. `issuer_id` may be empty or stale: the issuer is then searched for. If none is found, the certificate goes on the default issuer's CRL, unless it is itself an imported issuer.
     pub fn add_revocation(
         &mut self,
         cx: Cx<'_>,
@@ -216,7 +217,7 @@ impl PkiMountImport {
         Ok(())
     }
 
-    /// Stores the registry and the state of each CRL. Unless `has_all_revocations` is set, no issuer may sign CRLs or OCSP responses.
+    /// Stores the IDs, names and defaults of issuers and keys, and the state of each CRL. Unless `has_all_revocations` is set, every issuer loses the usages `crl-signing` and `ocsp-signing`, because it would report revoked certificates as valid.
     pub async fn finish(mut self, cx: Cx<'_>, has_all_revocations: bool) -> Result<(), Failure> {
         self.add_revoked_issuers_to_crls(cx)?;
         for (crl_id, state) in &self.crls {

@@ -1,7 +1,7 @@
 //! `issue`, `sign` and `sign-verbatim`: issues leaf certificates.
 //!
 //! Invariants
-//! - The role or the path selects the issuer, never a request field, which no policy checks. The exception is `sign-verbatim` without a role.
+//! - The role or the path selects the issuer, not a request field, which the paths in an ACL policy could not restrict. The exception is `sign-verbatim` without a role.
 //! - A certificate costs at most one write, one index entry and its lease, however many certificates exist.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
@@ -460,7 +460,7 @@ fn csr_override_warnings(role: &PkiRole, requested: &RequestedCertificateFields)
         .collect()
 }
 
-/// Signs a CSR with its own subject and extensions. No name restrictions apply, so access to this endpoint allows any name.
+/// Signs a CSR with its own subject and extensions. No role restricts the names, so access to this endpoint allows any name that the name constraints of the CA chain allow.
 pub(crate) async fn sign_verbatim(
     cx: Cx<'_>,
     params: SignVerbatimRequest,
@@ -535,7 +535,7 @@ pub(crate) async fn sign_verbatim(
     draft.sign_and_respond(cx, options).await
 }
 
-/// The extensions of a CSR that are copied unchanged. A CSR cannot set the authority key identifier or the basic constraints.
+/// The extensions of a CSR that are copied unchanged: all but the authority key identifier, the basic constraints, and those that [`x509::copy_extension`] skips.
 pub(crate) fn verbatim_extensions(csr: &VerifiedCsr<'_>) -> Vec<DerExtension> {
     let extensions = csr.extensions().iter().filter_map(x509::copy_extension);
     extensions

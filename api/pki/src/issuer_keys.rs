@@ -1,4 +1,4 @@
-//! The keys of a mount by name: generating, importing, reading, renaming and deleting them.
+//! The endpoints for issuer keys: generating, importing, reading, renaming and deleting them.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

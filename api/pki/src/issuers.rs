@@ -562,7 +562,7 @@ pub(crate) async fn import_issuers(
     }
 
     relink_issuers(cx, &mut registry, None).await?;
-    // Only an issuer that has its key can become the default.
+    // An import makes only a new issuer that has its key the default.
     let mut first_signing_id = None;
     let mut warnings = Vec::new();
     for (id, is_new) in &issuers {

@@ -2,7 +2,7 @@
 //!
 //! Keys are accepted as PKCS#8, PKCS#1 or SEC 1, and are stored as PKCS#8. aws-lc does all the cryptography, except signing with managed keys.
 //!
-//! Invariant: RSA keys are generated, parsed and used in the CPU pool. No HSM call waits in that pool.
+//! Invariant: RSA private keys are generated, parsed and used in the CPU pool, except that `import.rs` parses them on its own thread. No HSM call waits in that pool.
 
 use std::sync::Arc;
 
@@ -248,6 +248,7 @@ enum PkiKeyPair {
     UnparsedRsa(u32, PkiKeyBytes),
     Ec(&'static PkiCurve, EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
+    /// A key that stays in an HSM.
     Managed(ManagedKey),
 }
 
@@ -574,7 +575,7 @@ impl PkiPrivateKey {
         }
     }
 
-    /// Signs the DER-encoded `tbs`, and returns the `SEQUENCE` of `tbs`, the signature algorithm and the signature.
+    /// Signs `tbs`, the DER-encoded to-be-signed part of a certificate, CSR, CRL or OCSP response. Returns the `SEQUENCE` of `tbs`, the signature algorithm and the signature.
     pub(crate) async fn sign_tbs(
         &self,
         scheme: PkiSignatureScheme,
@@ -637,7 +638,7 @@ pub(crate) fn key_identifier(spki: &SubjectPublicKeyInfo<'_>) -> Vec<u8> {
         .to_vec()
 }
 
-/// Whether `signature` is a valid signature of `message` for the key `spki` and for `algorithm`.
+/// Whether `signature` is a valid signature of `message` for the key `spki` and for `algorithm`. Always `false` for SHA-1 and for RSA keys of fewer than 2048 bits.
 pub(crate) fn verify_signature(
     spki: &SubjectPublicKeyInfo<'_>,
     algorithm: &AlgorithmIdentifier<'_>,

@@ -18,7 +18,7 @@
 //! | `certs.rs`, `revocation.rs`, `ocsp.rs` | reading certificates; revoking them; the OCSP responder |
 //! | `crl.rs`, `crl_cache.rs`, `crl_signing.rs` | building and caching CRLs; signing those that a client supplies |
 //! | `crl_log.rs`, `crl_entries.rs` | the stored state and recent changes of a CRL; its entries in memory |
-//! | `crl_lock.rs` | the queue of revocations and tidy steps |
+//! | `crl_lock.rs` | the lock that queues revocations and tidy's removals |
 //! | `tidy.rs`, `auto_tidy.rs` | removing expired records, on request or periodically |
 //! | `tidy_settings.rs`, `tidy_bounds.rs` | what tidy removes; its limits and cutoff times |
 //! | `expiry.rs`, `expiry_index.rs`, `time_index.rs` | removing expired certificates; their indexes by expiry; indexes by time |
@@ -26,9 +26,11 @@
 //! | `cpu_work.rs` | which work runs in the CPU pool |
 //! | `acme/` | the ACME server (RFC 8555) |
 //!
+//! Feature level 1 is the stored format of version 0.1.0. Level 2 adds [`Feature::VaultSettings`](strongroom_kit::Feature::VaultSettings), and with it the time indexes, the CRL log and some stored fields.
+//!
 //! Invariants
-//! - Private keys are seal-wrapped, whatever the mount's `seal_wrap` setting.
-//! - Issuing a certificate takes at most one command, on any node. Only listing gets slower as the number of certificates grows.
+//! - Stored private keys are seal-wrapped, whatever the mount's `seal_wrap` setting, unless the server's `disable_sealwrap` suspends seal wrap for all mounts.
+//! - Issuing a leaf certificate takes at most one command, can run on any node, and does not get slower as the number of certificates grows.
 #![cfg_attr(
     test,
     allow(

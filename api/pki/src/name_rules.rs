@@ -71,6 +71,7 @@ impl<'n> RequestedName<'n> {
 }
 
 impl RoleNameRules<'_> {
+    /// Whether the role allows a DNS name or an email address.
     fn allows(&self, full_name: &str) -> bool {
         let role = self.role;
         let Some(name) = RequestedName::parse(full_name) else {

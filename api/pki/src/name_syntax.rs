@@ -1,6 +1,6 @@
 //! The syntax of host names and URIs.
 
-/// Whether `name` is a valid host name, optionally prefixed with `*.`.
+/// Whether `name` is a valid host name, optionally prefixed with `*.`. Underscores and a trailing dot are accepted.
 pub(crate) fn is_hostname(name: &str) -> bool {
     let name = name.strip_prefix("*.").unwrap_or(name);
     let name = name.strip_suffix('.').unwrap_or(name);
@@ -61,6 +61,7 @@ pub(crate) fn is_scheme(text: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
 }
 
+/// Whether `label` is valid between the dots of a DNS name.
 fn is_label(label: &str) -> bool {
     let is_word_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     let first = label.bytes().next();

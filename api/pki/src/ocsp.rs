@@ -201,6 +201,7 @@ async fn respond(cx: Cx<'_>, der: &[u8]) -> Result<Response, Failure> {
     let Some(first) = cert_ids.first() else {
         return OcspErrorStatus::Malformed.to_response();
     };
+    // The first certificate selects the issuer that responds. Those of other issuers are reported as unknown.
     let Some(signer) = find_responder(cx, first).await? else {
         return OcspErrorStatus::Unauthorized.to_response();
     };
@@ -214,7 +215,7 @@ async fn respond(cx: Cx<'_>, der: &[u8]) -> Result<Response, Failure> {
                 .await?;
             match revocation.filter(|revocation| revocation.crl == signer.issuer.crl) {
                 Some(revocation) => OcspCertStatus::Revoked(time::ms_to_secs(revocation.at)),
-                // A certificate that was never issued is also reported as good: it cannot be distinguished from one that is not stored.
+                // A certificate that was never issued is also reported as good: it cannot be distinguished from one that was issued with `no_store`.
                 None => OcspCertStatus::Good,
             }
         } else {

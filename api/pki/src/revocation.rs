@@ -51,7 +51,7 @@ pub(crate) async fn rotate_crls(cx: Cx<'_>, (): ()) -> Result<Data<RotateCrlResp
     Ok(Data(RotateCrlResponse { success: true }))
 }
 
-/// Handles `crl/rotate-delta`. It rebuilds nothing, because delta CRLs are always current.
+/// Handles `crl/rotate-delta`. It rebuilds nothing, because a delta CRL already includes every committed revocation.
 pub(crate) async fn rotate_delta_crls(cx: Cx<'_>, (): ()) -> Result<Response, Failure> {
     let response = Response::from_data(&RotateCrlResponse { success: true })?;
     if CrlConfig::load(cx).await?.enable_delta {
@@ -130,13 +130,13 @@ pub(crate) async fn add_to_crl(
     )
 }
 
-/// The number of revocations on a CRL, including the `added` ones of this request. Those from feature level 1 are counted once, by listing them.
+/// The number of revocations on a CRL, including the `added` ones of this request. If the CRL's state has no count, they are listed, and from feature level 2 on the count is stored.
 async fn count_revocations(cx: Cx<'_>, crl_id: &str, added: usize) -> Result<usize, Failure> {
     let mut state = CrlStateRecord::load(cx, crl_id).await?;
     if let Some(size) = state.size {
         return Ok(usize::try_from(size).unwrap_or(usize::MAX));
     }
-    // Every change of the listing also changes the CRL's state, on which this request is conditional.
+    // A commit cannot be conditional on a listing. But every change of this one also changes the CRL's state, on which this request is conditional.
     let size = cx
         .store
         .list(&revocation_store::crl_entries_folder(crl_id))
@@ -271,6 +271,7 @@ async fn revoke_and_respond(
     Ok(response)
 }
 
+/// Buffers the writes of a revocation and builds the response. The caller holds the CRL lock, and commits.
 async fn stage_revocation(
     cx: Cx<'_>,
     (serial, der): (String, Vec<u8>),
@@ -294,7 +295,7 @@ async fn stage_revocation(
     if config.size_limit().is_some() && !config.auto_rebuild && !config.disable {
         let size = count_revocations(cx, &revocation.crl, usize::from(is_new)).await?;
         if let Err(reason) = config.check_size(size) {
-            // As in Vault, the revocation is stored, and the client learns that it is not published.
+            // As in Vault, the revocation is stored, and the client learns that it is not published: a response with a `refusal` is an error, but still commits.
             let reason =
                 format!("the certificate is revoked, but the CRL cannot be published: {reason}");
             return Ok(Response {

@@ -18,7 +18,7 @@ impl StoredRecord for CertificateRevocation {
     const FOLDER: &str = "revoked";
 }
 
-/// The folder of a CRL's entries. Their values are empty, and their names are `SERIAL,REVOKED_AT_MS`.
+/// The folder of a CRL's entries. Their values are empty, and their names are `SERIAL,REVOKED_AT_MS`, so that one listing is enough to build the CRL.
 pub(crate) fn crl_entries_folder(crl_id: &str) -> String {
     ["listed/", crl_id].concat()
 }
@@ -43,7 +43,7 @@ pub(crate) fn put(
     Ok(revocation)
 }
 
-/// Whether a certificate is revoked, without making that a condition of the request.
+/// Whether a certificate is revoked. The transaction does not become conditional on the read.
 pub(crate) async fn is_revoked_untracked(cx: Cx<'_>, serial: &str) -> Result<bool, Failure> {
     let path = format!("{}/{serial}", CertificateRevocation::FOLDER);
     Ok(cx.store.read_untracked(&path, false).await?.is_some())

@@ -207,7 +207,7 @@ impl Default for PkiRole {
 }
 
 impl PkiRole {
-    /// A role that allows any name and key type, for endpoints whose caller may have anything signed by the issuer.
+    /// A role that allows any name and key type. It is the basis for endpoints that use no stored role: those for CAs, `sign-verbatim`, and ACME directories without a role.
     pub(crate) fn unrestricted() -> Self {
         let wildcard = || vec!["*".to_owned()];
         Self {
@@ -293,7 +293,7 @@ impl PkiRole {
         let feature = Feature::RoleConstraints;
         match self.serial_number_source.as_str() {
             "json" => feature.require_for("serial_number_source", true, feature_level)?,
-            // Clients send the default, which older nodes apply but cannot read.
+            // Clients send this default explicitly. Older nodes behave that way but cannot read the field, so it is not stored.
             "json-csr" if feature_level < feature.level() => self.serial_number_source.clear(),
             "" | "json-csr" => {}
             _ => {
@@ -431,7 +431,7 @@ async fn validate_and_store_role(
     }
     role.normalize_and_validate()?;
     role.normalize_serial_number_source(cx.store.feature_level())?;
-    // A certificate that is not stored cannot be found when its lease expires.
+    // A certificate that is not stored could not be revoked through its lease, which has only the serial number.
     let ignores_generate_lease = role.no_store && std::mem::take(&mut role.generate_lease);
     cx.store.put(name, &role)?;
 

@@ -27,6 +27,7 @@ impl StoredRecord for PkiUrlsConfig {
 }
 
 impl PkiUrlsConfig {
+    /// Each list of URLs, with the name of its field.
     pub(crate) fn lists_mut(&mut self) -> [(&'static str, &mut Vec<String>); 4] {
         [
             ("issuing_certificates", &mut self.issuing_certificates),
@@ -77,6 +78,7 @@ pub(crate) fn is_url(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
+// Vault's `config/cluster`. Despite the name, it has nothing to do with the Raft cluster.
 /// External URLs of this mount.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

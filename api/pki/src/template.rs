@@ -1,6 +1,6 @@
 //! Combines a request and a role into the contents of a certificate.
 //!
-//! Invariant: whatever ends up in a certificate was checked against the role here, or comes from the operator.
+//! Invariant: the names and the validity period in a [`CertificateTemplate`] were checked against the role, or come from it. `sign-verbatim`, and `sign-intermediate` with `use_csr_values`, afterwards copy the CSR's subject and extensions without such a check.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -30,6 +30,7 @@ pub(crate) struct RequestedCertificateFields {
     pub(crate) uri_sans: Vec<String>,
     pub(crate) other_sans: Vec<String>,
     pub(crate) user_ids: Vec<String>,
+    /// The subject's `serialNumber` attribute, not the serial number of the certificate.
     pub(crate) serial_number: String,
     pub(crate) exclude_cn_from_sans: bool,
     /// In seconds. 0 if the request sets no TTL.
@@ -293,7 +294,7 @@ fn resolve_not_before(
     Ok(not_before)
 }
 
-/// The end of the validity period, in seconds since the Unix epoch, and whether it was truncated to the issuer's expiry.
+/// The end of the validity period, in seconds since the Unix epoch, and whether it was truncated to the issuer's expiry. The maximum TTL does not limit an explicit `not_after`, unless the role's `not_after_bound` is `ttl-limited`.
 fn resolve_not_after(
     cx: Cx<'_>,
     role: &PkiRole,

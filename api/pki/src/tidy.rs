@@ -1,7 +1,8 @@
 //! `tidy`: removes expired records.
 //!
-//! Tidy works in steps, each a command of its own, so that progress survives an interruption. It never removes anything that is still valid.
-//! Work beyond the limits of a request is left to the periodic task.
+//! An *operation* is what one tidy request or automatic tidy asks for. It runs in *rounds*, each bounded by [`TidyLimits`] or a deadline. A round commits in *steps*, each a command of its own, so that progress survives an interruption. A request runs the first round. From feature level 2 on, the periodic task continues the rest in the background.
+//!
+//! Invariant: tidy removes no certificate, revocation, issuer or ACME order before it has expired. ACME accounts do not expire, and are removed when they are unused.
 
 use std::time::{Duration, Instant};
 
@@ -40,7 +41,7 @@ const NO_LIMITS: TidyLimits = TidyLimits {
     max_backfill: usize::MAX,
 };
 
-/// How long a request removes certificates. Its steps queue with revocations, so their number does not bound that.
+/// How long a request may remove certificates. The limits alone do not bound that time, because each step waits for the CRL lock behind revocations.
 const MAX_REQUEST_DURATION: Duration = Duration::from_secs(20);
 
 /// Result of the last tidy operation.
@@ -132,7 +133,7 @@ pub(crate) async fn start_tidy(cx: Cx<'_>, options: PkiTidyOptions) -> Result<Re
     start_with_limits(cx, &options, limits).await
 }
 
-/// Tidies within `limits`, and leaves the rest to [`resume_pending`] if the feature level allows that.
+/// Tidies within `limits`, and leaves the rest to [`resume_background_operation`] if the feature level allows that.
 pub(crate) async fn start_with_limits(
     cx: Cx<'_>,
     options: &PkiTidyOptions,
@@ -175,7 +176,7 @@ fn accepted_response() -> Response {
 const UNFINISHED_MESSAGE: &str =
     "more certificates may have expired than one request removes: run tidy again";
 
-/// Tidies with no limit but `deadline`, and returns whether it finished. It does not overwrite the status of a request that is still running.
+/// Tidies with no limit but `deadline`, and returns whether it finished. It does not overwrite the status of an operation that continues in the background.
 pub(crate) async fn run_unlimited(
     cx: Cx<'_>,
     options: &PkiTidyOptions,
@@ -297,12 +298,12 @@ impl PkiTidyStatus {
     }
 }
 
-/// Continues the pending operation of a request until `deadline`, unless it is cancelled or replaced meanwhile.
+/// Continues the operation that a request left unfinished until `deadline`, unless it is cancelled or replaced meanwhile.
 pub(crate) async fn resume_pending(cx: Cx<'_>, deadline: Instant) -> Result<(), Failure> {
     while Instant::now() < deadline
         && let Some(cutoffs) = cx.store.get::<TidyCutoffs>("").await?
     {
-        // Each step, and the status, reads `TidyCutoffs` in a transaction of its own.
+        // End the transaction that read `TidyCutoffs`. Each step, and the update of the status, reads it again in its own.
         cx.store.commit_now().await?;
         let round =
             PkiTidyRound::run(cx, cutoffs, CONTINUATION_LIMITS, deadline, Some(cutoffs)).await?;

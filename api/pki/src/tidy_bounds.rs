@@ -1,4 +1,4 @@
-//! The bounds of a tidy operation: the limits of one round, the cutoff times, and cancellation.
+//! The bounds of a [tidy](crate::tidy) operation: the limits of one round, the cutoff times, and cancellation.
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, StoredRecord};
@@ -6,18 +6,20 @@ use strongroom_kit::{Cx, Failure, StoredRecord};
 /// The limits of one round of tidy. They apply separately to certificates and to ACME.
 #[derive(Clone, Copy)]
 pub(crate) struct TidyLimits {
-    /// Maximum number of records to remove.
+    /// Maximum number of candidates for removal. An index entry counts even if its record turns out not to be due.
     pub(crate) max_removals: u64,
     /// Maximum number of records from before feature level 2 to index.
     pub(crate) max_backfill: usize,
 }
 
-/// Records that expired before these times are removed, in seconds since the Unix epoch; `None`: none of that kind are. Stored while a
-/// request continues in the background.
+/// Records that expired before these times are removed, in seconds since the Unix epoch; `None`: none of that kind are. They are stored while an operation continues in the background, and identify it.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TidyCutoffs {
+    /// For certificates that are not revoked.
     pub(crate) certificates: Option<i64>,
+    /// For revoked certificates and their revocations.
     pub(crate) revoked: Option<i64>,
+    /// For ACME orders and accounts.
     pub(crate) acme: Option<i64>,
 }
 
@@ -25,7 +27,7 @@ impl StoredRecord for TidyCutoffs {
     const FOLDER: &str = "tidy-pending";
 }
 
-/// Whether the operation `pending` has been cancelled or replaced. The transaction becomes conditional on that.
+/// Whether `background_operation` has been cancelled or replaced. The transaction becomes conditional on that. Always `false` for `None`.
 pub(crate) async fn is_cancelled(
     cx: Cx<'_>,
     pending: Option<TidyCutoffs>,

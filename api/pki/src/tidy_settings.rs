@@ -101,6 +101,7 @@ pub(crate) const NOTHING_TO_TIDY_MESSAGE: &str = "nothing to tidy: set at least 
     tidy_cert_store, tidy_revoked_certs, tidy_invalid_certs, tidy_expired_issuers, \
     tidy_move_legacy_ca_bundle and tidy_acme";
 
+/// The time of the request minus a safety `buffer`, in seconds since the Unix epoch.
 pub(crate) fn cutoff_secs(cx: Cx<'_>, buffer: Seconds) -> i64 {
     time::ms_to_secs(cx.request.now_ms).saturating_sub_unsigned(buffer.0)
 }
@@ -233,7 +234,7 @@ impl PkiAutoTidyConfig {
         )
     }
 
-    /// The startup backoff of a mount, in seconds. A hash of `accessor` selects it from the configured range.
+    /// How long automatic tidy of a mount waits after this process's first poll, in seconds. A hash of the mount's `accessor` selects it from the configured range, which spreads the mounts out.
     pub(crate) fn startup_backoff_secs(&self, accessor: &str) -> u64 {
         if self
             .min_startup_backoff_duration
@@ -269,7 +270,7 @@ impl PkiAutoTidyConfig {
         Ok(())
     }
 
-    /// Clears the settings that feature level 1 cannot store, none of which is a restriction. Returns a warning for each that was set.
+    /// Clears the settings that need [`Feature::VaultSettings`], none of which is a restriction. Returns a warning for each that differed from its default.
     pub(crate) fn clear_level_2_settings(&mut self) -> Vec<String> {
         let take = |value: &mut Option<Seconds>, default| {
             value.take().is_some_and(|value| value.0 != default)

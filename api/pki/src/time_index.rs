@@ -1,12 +1,10 @@
-//! Indexes of records by the time at which tidy must examine them, and the backfill of records from before feature level 2.
+//! Indexes of records by the time at which tidy must examine them. The *backfill* adds the entries of records that were stored before feature level 2.
 //!
-//! An entry is an empty value at `expiry/INDEX/A/B/C/D/NAME,TIME`. The time is in seconds since the Unix epoch, and the folders span 12 days,
-//! 68 minutes and 16 seconds. Stored names are encrypted and have no order, so the folders are what limits a search to what is due.
-//! `D` is the first two characters of the name, which spreads records that have the same time.
+//! An entry is an empty value at `expiry/INDEX/A/B/C/D/NAME,TIME`. The time is in seconds since the Unix epoch. A folder `A` spans about 12 days, a folder `B` about 68 minutes, and a folder `C` 16 seconds. Stored names are encrypted and have no order, so the folders are what limits a search to what is due. `D` is the first two characters of the name, which spreads records that have the same time.
 //!
 //! Invariants
-//! - Entries are written from feature level 2 on, together with their record.
-//! - An entry only marks a record as a candidate: tidy decides by the record itself.
+//! - From feature level 2 on, a new record's entry is written in the same command as the record.
+//! - An entry only marks a record as a candidate: tidy decides by the record itself. The exception is the index of ACME certificate owners, whose times cannot change.
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Feature, StoredRecord, store::empty_value};
@@ -65,11 +63,12 @@ impl TimeIndex {
     }
 }
 
-/// A cursor over the entries that are due, oldest folder first. It lists each folder once.
+/// A cursor over the entries before a cutoff, oldest folder first. It lists each folder once.
 pub(crate) struct TimeIndexCursor {
     cutoff: i64,
     /// Paths and depths of the folders that are still to be listed.
     folders: Vec<(String, usize)>,
+    /// Names and times of the listed entries that have not been returned yet.
     entries: Vec<(String, i64)>,
 }
 

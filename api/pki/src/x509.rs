@@ -1,6 +1,6 @@
 //! Parses and builds certificates, CSRs and CRLs.
 //!
-//! Invariant: nothing here decides what may be signed. [`name_rules`](crate::name_rules) and [`template`](crate::template) do that beforehand.
+//! Invariant: nothing here decides which names may be signed. [`name_rules`](crate::name_rules), [`template`](crate::template) and [`constraints`](crate::constraints) do that beforehand.
 
 pub(crate) use strongroom_kit::encoding::colon_hex;
 use strongroom_kit::{Failure, pem, random};
@@ -19,7 +19,7 @@ use crate::{
     keys::{self, PkiKeyType, PkiPrivateKey, PkiSignatureScheme},
 };
 
-/// Length of a serial number, in bytes. It has 159 random bits, which is the most that fit.
+/// Length of a serial number in bytes, the most that RFC 5280 allows. It has almost 159 random bits.
 const SERIAL_LEN: usize = 20;
 
 /// Encodes `der` as a PEM block.
@@ -71,7 +71,7 @@ pub(crate) fn check_subject_and_key(
     Ok(())
 }
 
-/// A certificate's serial number as Vault writes it.
+/// A certificate's serial number as Vault writes it: in colon-separated hexadecimal.
 pub(crate) fn serial_number(certificate: &X509Certificate<'_>) -> String {
     let serial = certificate.raw_serial();
     // A leading zero only marks the number as positive.
@@ -89,7 +89,7 @@ pub(crate) fn subject_key_id(certificate: &X509Certificate<'_>) -> Vec<u8> {
     keys::key_identifier(certificate.public_key())
 }
 
-/// The key ID of a certificate's issuer as Vault writes it; empty if it has none.
+/// The authority key identifier of a certificate, in colon-separated hexadecimal; empty if it has none.
 pub(crate) fn authority_key_id(der: &[u8]) -> Result<String, Failure> {
     for extension in parse_certificate(der)?.extensions() {
         if let ParsedExtension::AuthorityKeyIdentifier(authority) = extension.parsed_extension()
@@ -112,7 +112,7 @@ pub(crate) fn may_sign_crls(certificate: &X509Certificate<'_>) -> bool {
     usage.is_none_or(|usage| usage.value.crl_sign())
 }
 
-/// Whether `issuer` has signed `certificate`.
+/// Whether `issuer` has signed `certificate`. `false` if [`keys::verify_signature`] does not support the algorithm, such as SHA-1.
 pub(crate) fn is_signed_by(
     certificate: &X509Certificate<'_>,
     issuer: &X509Certificate<'_>,
@@ -171,7 +171,7 @@ fn decode_code_points(bytes: &[u8], width: usize) -> Option<String> {
     bytes.chunks(width).map(point).collect()
 }
 
-/// Collects the SANs in the extensions of a certificate or CSR. Name types that [`SubjectAltNames`] lacks are skipped.
+/// Collects the SANs in the extensions of a certificate or CSR. Name types that [`SubjectAltNames`] lacks are skipped, and so are malformed IP addresses.
 pub(crate) fn parse_sans<'a>(
     extensions: impl IntoIterator<Item = &'a ParsedExtension<'a>>,
 ) -> Result<SubjectAltNames, Failure> {
@@ -305,7 +305,7 @@ impl<'a> VerifiedCsr<'a> {
     }
 }
 
-/// Converts a parsed extension for encoding. Returns `None` if its OID cannot be encoded.
+/// Converts a parsed extension for encoding. Returns `None` if [`asn1::parse_oid`] rejects its OID.
 pub(crate) fn copy_extension(extension: &X509Extension<'_>) -> Option<DerExtension> {
     Some(DerExtension {
         oid: asn1::parse_oid(&extension.oid.to_id_string())?,
@@ -314,7 +314,7 @@ pub(crate) fn copy_extension(extension: &X509Extension<'_>) -> Option<DerExtensi
     })
 }
 
-/// The contents of a certificate that is to be signed.
+/// The contents of a certificate that is to be signed (TBS).
 pub(crate) struct TbsCertificate<'a> {
     pub(crate) serial: &'a [u8],
     /// The DER-encoded issuer name.
@@ -337,6 +337,7 @@ impl TbsCertificate<'_> {
         scheme: PkiSignatureScheme,
     ) -> Result<Vec<u8>, Failure> {
         let tbs = sequence(|der| {
+            // Version 3 is encoded as 2.
             der.next()
                 .write_tagged(Tag::context(0), |der| der.write_u8(2));
             der.next().write_bigint_bytes(self.serial, true);
@@ -411,6 +412,7 @@ impl CrlHeader {
     /// Encodes the `TBSCertList`. `entries` is the concatenated output of [`RevokedCertificateEntry::to_der`].
     pub(crate) fn tbs_der(&self, scheme: PkiSignatureScheme, entries: &[u8]) -> Vec<u8> {
         sequence(|der| {
+            // Version 2 is encoded as 1.
             der.next().write_u8(1);
             scheme.write_algorithm_identifier(der.next());
             der.next().write_der(&self.issuer);

@@ -18,6 +18,7 @@ use super::{
     tidy_index,
 };
 
+/// The payload of a request that creates or updates an account.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct AcmeAccountPayload {
@@ -118,7 +119,7 @@ async fn find_or_create_account(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     account_response(directory, 201, &id, &account)
 }
 
-/// Verifies an external account binding and deletes its single-use key. Returns the key's ID and its creation time in milliseconds.
+/// Verifies an external account binding (EAB) for the account key `key`, and deletes its single-use EAB key. Returns the ID of the EAB key and its creation time in milliseconds.
 async fn consume_eab_key(
     cx: Cx<'_>,
     directory: &AcmeDirectory,

@@ -1,4 +1,4 @@
-//! Keys for external account binding (RFC 8555 §7.3.4).
+//! Keys for external account binding (EAB, RFC 8555 §7.3.4). An operator generates one and gives it to a client, which uses it to create an account.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,7 @@ pub(super) struct AcmeEabKey {
 
 impl StoredRecord for AcmeEabKey {
     const FOLDER: &str = "secret/acme-bindings";
+    /// The record is seal-wrapped.
     const WRAPPED: bool = true;
 }
 

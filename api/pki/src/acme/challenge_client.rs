@@ -1,4 +1,4 @@
-//! Connects to the host of a claimed name. Its responses are untrusted and limited in size.
+//! Fetches challenge responses from the host that an order names. The host is untrusted, so its responses are limited in size.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -51,8 +51,9 @@ pub(super) fn check_ip_ranges(ranges: &[String]) -> Result<(), Failure> {
     }
 }
 
-/// Resolves names and fetches challenge responses, from permitted addresses only.
+/// Resolves names and fetches challenge responses. Its HTTP and TLS connections go only to addresses that [`ChallengeTargetPolicy`] allows.
 pub(super) struct AcmeChallengeClient {
+    /// The setting `dns_resolver`. `None` selects the system's resolver.
     resolver: Option<SocketAddr>,
     target_policy: ChallengeTargetPolicy,
     /// Always 80, except in tests.

@@ -1,9 +1,8 @@
 //! Validates that an account controls a name: HTTP, DNS and TLS-ALPN challenges (RFC 8555 §8, RFC 8737).
 //!
 //! Invariants
-//! - Validation is bounded in time, in bytes and in concurrency. It runs while a request waits, so a change of leader loses nothing.
-//! - After a failed attempt the challenge is `processing` (RFC 8555 §8.2). Each poll of the challenge, its authorization or its order
-//!   makes another attempt. Only one that fails after [`RETRY_WINDOW_MS`] makes it `invalid`; a full queue never does.
+//! - Validation is bounded in time, in bytes and in concurrency. It runs on the leader while the client's request waits. There is no background task that a change of leader could lose.
+//! - After a failed attempt the challenge stays `processing` (RFC 8555 §8.2), and polling the challenge, its authorization or its order makes another attempt. The challenge becomes `invalid` only if an attempt fails at least [`RETRY_WINDOW_MS`] after the first failure. A full queue is not a failure.
 
 use std::time::Duration;
 
@@ -89,7 +88,7 @@ pub(super) fn with_retry_after(mut response: Response, is_processing: bool) -> R
     response
 }
 
-/// Makes one attempt for each `processing` challenge, until one becomes valid or invalid. Stores any change at `authorization_path`.
+/// Makes one attempt for each `processing` challenge, until one becomes valid or invalid or the queue has no room. Stores any change at `authorization_path`.
 pub(super) async fn validate_challenges(
     cx: Cx<'_>,
     directory: &AcmeDirectory,
@@ -128,6 +127,7 @@ pub(super) async fn validate_challenges(
 
         is_changed |= challenge.error != error;
         challenge.error = error;
+        // The first failure starts the retry window.
         if status != "pending" || !has_failed_before {
             challenge.validated_ms = now_ms;
         }
@@ -145,7 +145,7 @@ pub(super) async fn validate_challenges(
     Ok(())
 }
 
-/// Validates an order's authorizations, for clients that poll only the order. Returns whether one is still being processed.
+/// Validates an order's authorizations in turn, for clients that poll only the order. Returns `true` at the first one that is still being processed. It starts no further authorization after [`ATTEMPT_TIMEOUT`].
 pub(super) async fn validate_order(
     cx: Cx<'_>,
     directory: &AcmeDirectory,
@@ -235,6 +235,7 @@ impl ExpectedChallengeResponse<'_> {
                 let txt_records = client.lookup_txt(&name).await?;
                 txt_records.contains(&encode_base64url(hash).into_bytes())
             }
+            // `tls-alpn-01`.
             _ => is_valid_tls_alpn_certificate(
                 &client.fetch_tls_alpn_certificate(self.identifier).await?,
                 self.identifier,
@@ -252,7 +253,7 @@ impl ExpectedChallengeResponse<'_> {
     }
 }
 
-/// Whether `name` is the certificate's only SAN, and its critical `acmeIdentifier` extension holds `hash` (RFC 8737).
+/// Whether `name` is the certificate's only SAN of the types that [`x509::parse_sans`] collects, and its critical `acmeIdentifier` extension holds `hash` (RFC 8737).
 fn is_valid_tls_alpn_certificate(der: &[u8], name: &str, hash: &[u8]) -> bool {
     let Ok(certificate) = x509::parse_certificate(der) else {
         return false;

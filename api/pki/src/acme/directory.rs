@@ -1,4 +1,4 @@
-//! The directory that a request was sent to, with its role and issuer.
+//! The ACME directory that a request was sent to: the URL prefix of a set of ACME endpoints, which may name a role and an issuer.
 
 use strongroom_kit::{Cx, Failure};
 
@@ -32,7 +32,9 @@ pub(super) struct AcmeDirectory {
     pub(super) base_url: String,
     /// The directory's path inside the mount, such as `roles/web/acme/`.
     pub(super) path: String,
+    /// The issuer reference in the path, if any.
     pub(super) issuer: Option<String>,
+    /// The role name in the path, if any.
     pub(super) role: Option<String>,
     pub(super) config: AcmeConfig,
 }

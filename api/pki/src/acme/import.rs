@@ -1,4 +1,4 @@
-//! Stores the ACME settings, accounts and bindings of another server.
+//! Stores the ACME settings, accounts and external account binding keys that `strongroom operator import` reads from another server.
 
 use strongroom_kit::{Cx, Failure, RequestFields, fields, jose::encode_base64url};
 

@@ -44,7 +44,7 @@ pub(super) struct AcmeJwsHeader {
     pub(super) jwk: Option<AcmeJwk>,
 }
 
-/// A public key (RFC 7517).
+/// A public key as a JSON Web Key (JWK, RFC 7517). `kty` is its type. `EC` has the curve `crv` and the point `x`, `y`; `OKP` (Ed25519) has `crv` and `x`; `RSA` has the modulus `n` and the exponent `e`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct AcmeJwk {

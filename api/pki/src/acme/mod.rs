@@ -13,13 +13,12 @@
 //! | `tidy.rs`, `tidy_index.rs` | removing expired orders and unused accounts; the indexes that find them |
 //! | `import.rs` | settings, accounts and bindings of another server |
 //!
-//! There is a directory at `acme/`, and one below the path of each role and issuer. A binding and an account are valid in one directory only,
-//! except accounts that were created at feature level 1, which cannot record theirs.
+//! There is an ACME directory at `acme/`, and one below the path of each role, issuer, and pair of issuer and role. An external account binding (EAB) key and an account are valid in one directory only, except accounts that were created at feature level 1, which cannot record theirs.
 //!
 //! Invariants
-//! - ACME clients need no token: every request is signed with an account key, or with the key of the certificate that it concerns.
-//! - A nonce is accepted once, whichever node receives it. Issuing a nonce writes nothing.
-//! - An order's certificate contains the validated names and no others.
+//! - ACME clients need no token. Except for reading the directory and getting a nonce, every request of theirs is signed with an account key, or with the key of the certificate that it revokes.
+//! - At most one request commits with a given nonce, whichever nodes receive it. Issuing a nonce writes nothing.
+//! - The common name and the SANs of an order's certificate are the validated identifiers and no others. The subject's `serialNumber` and UID attributes are not validated: they come from the CSR, if the role allows them.
 
 mod accounts;
 mod bindings;
@@ -152,7 +151,7 @@ macro_rules! directory {
     }};
 }
 
-/// All ACME endpoints: the operator's, and those of each kind of directory.
+/// All ACME endpoints: the operator's, and those of each of the four kinds of directory.
 #[rustfmt::skip]
 pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
     let operator_rows = [
@@ -176,7 +175,7 @@ fn now_secs(cx: Cx<'_>) -> i64 {
     crate::time::ms_to_secs(cx.request.now_ms)
 }
 
-/// `value`, if the cluster's feature level allows storing the fields that level 2 adds to accounts and orders.
+/// `value`, if the cluster's feature level includes [`Feature::VaultSettings`]. Below that level, accounts and orders are stored without the fields that it adds.
 fn if_feature_level_2<T>(cx: Cx<'_>, value: T) -> Option<T> {
     (cx.store.feature_level() >= Feature::VaultSettings.level()).then_some(value)
 }

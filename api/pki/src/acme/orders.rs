@@ -35,12 +35,12 @@ use crate::{
     x509::{self, VerifiedCsr},
 };
 
-/// How long a client has to complete the challenges of an order and fetch its certificate.
+/// How long a client has to complete the challenges of an order and finalize it.
 const ORDER_TTL_SECS: i64 = 24 * 3600;
 /// Maximum number of identifiers in an order.
 const MAX_IDENTIFIERS: usize = 100;
 
-/// The role that applies in a directory, with the restrictions of the ACME settings.
+/// The role that applies in a directory, with the restrictions of the ACME settings. Under the policy `sign-verbatim`, a directory without a role allows any valid host name and any IP address.
 async fn effective_role(cx: Cx<'_>, directory: &AcmeDirectory) -> Result<PkiRole, AcmeError> {
     let policy = directory.config.default_directory_policy.as_str();
     let name = match (&directory.role, policy) {
@@ -102,6 +102,7 @@ async fn effective_role(cx: Cx<'_>, directory: &AcmeDirectory) -> Result<PkiRole
     Ok(role)
 }
 
+/// The status of an order (RFC 8555 §7.1.6). It is not stored, but derived from the order and its authorizations.
 pub(super) async fn order_status(
     cx: Cx<'_>,
     account_id: &str,
@@ -213,7 +214,9 @@ async fn try_new_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
 }
 
 impl AcmeIdentifier {
+    /// Checks the syntax of the identifier, and that the role allows it.
     fn validate(&self, role: &PkiRole) -> Result<(), AcmeProblem> {
+        // An ACME client has no token, and so no display name.
         let display_name = "";
         let rules = RoleNameRules { role, display_name };
         let mut names = asn1::SubjectAltNames::default();
@@ -429,13 +432,13 @@ async fn try_finalize_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
     check_csr_key(&role, &csr).map_err(to_acme_error)?;
     let signer = SigningIssuer::load(cx, &role.issuer_ref, "issuing-certificates").await?;
     let issuer = x509::parse_certificate(&signer.certificate_der)?;
-    // Truncate instead of failing: an issuer that expires too soon is a problem for the operator, not for the ACME client.
+    // Truncate instead of failing: an issuer that expires too soon is a problem for the operator, not for the ACME client. `sign_and_store` still fails if the issuer has `always_enforce_err`.
     let behavior = LeafNotAfterBehavior::Truncate;
     let no_fields = RequestedCertificateFields::default();
     let mut template =
         CertificateTemplate::build(cx, &role, &no_fields, Some(&csr), Some(&issuer), behavior)
             .map_err(to_acme_error)?;
-    // A role's `not_after` overrides its TTLs.
+    // A role's `not_after` overrides its TTLs, so the ACME `max_ttl` is applied again.
     let max_not_after = now_secs(cx).saturating_add_unsigned(directory.config.max_ttl.0);
     template.not_after = template.not_after.min(max_not_after);
     order.not_after = if_feature_level_2(cx, template.not_after);
@@ -463,7 +466,7 @@ async fn try_finalize_order(cx: Cx<'_>, jws: &AcmeJws) -> AcmeResult {
 }
 
 impl AcmeOrder {
-    /// Checks that the CSR contains exactly the identifiers of the order.
+    /// Checks that the CSR's common name and SANs are exactly the identifiers of the order.
     fn check_csr_names(&self, csr: &VerifiedCsr<'_>) -> Result<(), Failure> {
         let names = csr.sans()?;
         if !names.emails.is_empty() || !names.uris.is_empty() || !names.other_names.is_empty() {

@@ -73,7 +73,7 @@ impl AcmeProblem {
 pub(super) enum AcmeError {
     /// Returned to the client as a problem document.
     Problem(AcmeProblem),
-    /// Left to the API layer, except `BadRequest`, which becomes a `malformed` problem.
+    /// Returned as an ordinary API error, except `BadRequest`, which becomes a `malformed` problem.
     Failure(Failure),
 }
 

@@ -19,17 +19,17 @@ pub(super) struct AcmeAccountRecord {
     /// `valid`, `deactivated` or `revoked`.
     pub(super) status: String,
     pub(super) contact: Vec<String>,
-    /// ID of the external account binding with which the account was created.
+    /// ID of the external account binding (EAB) key with which the account was created.
     pub(super) eab: Option<String>,
     /// Milliseconds since the Unix epoch.
     pub(super) created_ms: u64,
     /// The only directory in which the account is valid, such as `roles/web/acme/`. `None`: it was created at feature level 1, and is valid in all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) directory: Option<String>,
-    /// Creation time of the binding key.
+    /// Creation time of the EAB key, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) eab_created_ms: Option<u64>,
-    /// When an operator revoked the account.
+    /// When an operator revoked the account, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) revoked_ms: Option<u64>,
 }
@@ -40,6 +40,7 @@ impl AcmeAccountRecord {
         crate::time::ms_to_secs(self.revoked_ms.unwrap_or(self.created_ms))
     }
 
+    /// Fails unless the account is valid in `directory`.
     pub(super) fn check_directory(&self, directory: &AcmeDirectory) -> Result<(), AcmeProblem> {
         if self
             .directory
@@ -60,6 +61,7 @@ impl StoredRecord for AcmeAccountRecord {
 /// Maps the thumbprint of an account key to the account's ID.
 #[derive(Serialize, Deserialize)]
 pub(super) struct AcmeAccountKeyIndex {
+    /// ID of the account.
     pub(super) account: String,
 }
 
@@ -76,24 +78,25 @@ pub(super) struct AcmeIdentifier {
     pub(super) value: String,
 }
 
+/// A request for one certificate, stored under [`account_item_path`].
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct AcmeOrder {
     pub(super) identifiers: Vec<AcmeIdentifier>,
     /// IDs of the order's authorizations.
     pub(super) authorizations: Vec<String>,
-    /// Seconds since the Unix epoch.
+    /// When the order itself expires, in seconds since the Unix epoch.
     pub(super) expires: i64,
     /// Serial number of the certificate, once it is issued.
     pub(super) serial: Option<String>,
     /// ID of the issuer that signed the certificate. Empty until then.
     pub(super) issuer: String,
-    /// When the certificate expires. Not recorded at feature level 1: see [`AcmeOrder::certificate_expiry`].
+    /// When the certificate expires, in seconds since the Unix epoch. Not recorded at feature level 1: see [`AcmeOrder::certificate_expiry`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) not_after: Option<i64>,
 }
 
 impl AcmeOrder {
-    /// When the order's certificate expires. `None`: there is no certificate, or it expired and was removed before its expiry was recorded.
+    /// When the order's certificate expires. `None`: there is no certificate, or its expiry was not recorded and tidy has removed it.
     pub(super) async fn certificate_expiry(&self, cx: Cx<'_>) -> Result<Option<i64>, Failure> {
         match (self.not_after, &self.serial) {
             (None, Some(serial)) => stored_certificate_expiry(cx, serial).await,
@@ -138,17 +141,20 @@ impl StoredRecord for AcmeAuthorization {
 pub(super) struct AcmeChallenge {
     /// `http-01`, `dns-01` or `tls-alpn-01`.
     pub(super) kind: String,
+    /// The random value from which the client computes its response (RFC 8555 §8.1). Not a Vault token.
     pub(super) token: String,
     /// `pending`, `valid` or `invalid`. See also [`AcmeChallenge::is_processing`].
     pub(super) status: String,
-    /// When validation ended or, until then, when it began, in milliseconds since the Unix epoch. 0: the client has not requested validation.
+    /// A time in milliseconds since the Unix epoch: at first when the client requested validation, then when the first attempt failed, and finally when the challenge became `valid` or `invalid`. 0: the client has not requested validation.
     pub(super) validated_ms: u64,
+    /// The problem document of the last attempt, if it failed.
     pub(super) error: Option<Value>,
 }
 
 /// The ID of the account that ordered a certificate, stored under the certificate's serial number.
 #[derive(Serialize, Deserialize)]
 pub(super) struct AcmeCertificateOwner {
+    /// ID of the account.
     pub(super) account: String,
 }
 
@@ -185,6 +191,7 @@ impl AcmeChallenge {
     }
 }
 
+/// The record name of an account's order or authorization: `ACCOUNT/ID`.
 pub(super) fn account_item_path(account_id: &str, id: &str) -> String {
     [account_id, "/", id].concat()
 }

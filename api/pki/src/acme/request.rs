@@ -23,6 +23,7 @@ struct AcmeNonceKey {
 
 impl StoredRecord for AcmeNonceKey {
     const FOLDER: &str = "secret/acme-nonces";
+    /// The record is seal-wrapped.
     const WRAPPED: bool = true;
 }
 
@@ -32,7 +33,7 @@ const NONCE_TTL_SECS: u64 = 3600;
 const NONCE_BUCKET_SECS: u64 = 3600;
 const USED_NONCES_FOLDER: &str = "acme/used";
 
-/// Generates the nonce key if the mount has none.
+/// Generates the nonce key if the mount has none. Such a mount has never served ACME, so it has no older records to index either.
 pub(super) async fn ensure_nonce_key(cx: Cx<'_>) -> Result<(), Failure> {
     if cx.store.get::<AcmeNonceKey>("").await?.is_none() {
         let key = encode_base64url(&*random::bytes(32)?).into();
@@ -50,7 +51,7 @@ async fn load_nonce_key(cx: Cx<'_>) -> Result<hmac::Key, Failure> {
     ))
 }
 
-/// Length of a nonce's prefix: the issue time and random bytes. A MAC of the same length follows it.
+/// Length of a nonce's prefix in bytes: 8 for the issue time and 8 random ones. Its HMAC follows, truncated to the same length.
 const NONCE_PREFIX_LEN: usize = 16;
 
 async fn generate_nonce(cx: Cx<'_>) -> Result<String, Failure> {
@@ -241,7 +242,7 @@ pub(super) fn thumbprint_hex(key: &AcmeJwk) -> Result<String, AcmeProblem> {
     Ok(hex::encode(decode_base64url(&key.thumbprint()?)?))
 }
 
-/// A plain JSON response, without Vault's envelope.
+/// A plain JSON response, without Vault's response envelope.
 pub(super) fn json_response(status: u16, body: &Value) -> AcmeResult {
     Ok(Response {
         status: Some(status),
@@ -251,7 +252,7 @@ pub(super) fn json_response(status: u16, body: &Value) -> AcmeResult {
     })
 }
 
-/// Converts an ACME error into a problem document, and adds the headers of every response: a new nonce and the link to the directory.
+/// Converts an ACME error into a problem document, and adds the headers of every ACME response: a new nonce and the link to the directory. A failure other than `BadRequest` is returned unchanged.
 pub(super) async fn finish_response(cx: Cx<'_>, result: AcmeResult) -> Result<Response, Failure> {
     let mut response = match result {
         Ok(response) => response,

@@ -18,7 +18,7 @@ const LOCAL_NETWORKS: [&str; 13] = [
     "::/96",
     "fe80::/10",
     "ff00::/8",
-    // Instance services outside the link-local ranges: Alibaba, Azure, Oracle, AWS, Google.
+    // Cloud metadata services outside the link-local ranges: Alibaba, Azure, Oracle, AWS, Google.
     "100.100.100.200",
     "168.63.129.16",
     "192.0.0.192",
@@ -58,9 +58,11 @@ impl LocalNetworkPolicy {
     }
 }
 
-/// The addresses that a mount allows.
+/// The addresses that a mount allows challenge validation to connect to.
 pub(super) struct ChallengeTargetPolicy {
+    /// `challenge_permitted_ip_ranges`. Empty permits all, subject to `local_policy`.
     permitted: Vec<IpNet>,
+    /// `challenge_excluded_ip_ranges`, which take precedence.
     excluded: Vec<IpNet>,
     local_policy: LocalNetworkPolicy,
 }

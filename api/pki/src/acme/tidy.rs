@@ -1,7 +1,6 @@
 //! `tidy_acme`: removes expired orders and unused accounts.
 //!
-//! Invariant: an account stays until the safety buffer has passed since it was created, since it was revoked, and since its last
-//! certificate expired. Its client could not renew without it, because its binding has been used.
+//! Invariant: an account stays until `acme_account_safety_buffer` has passed since it was created, since it was revoked, and since its last certificate expired. A client could not replace a removed account by itself, because its external account binding key is single-use.
 
 use std::collections::BTreeSet;
 
@@ -24,12 +23,12 @@ use crate::{
 /// Approximate number of records that one command removes.
 const BATCH_SIZE: usize = 200;
 
-/// One round of ACME tidy, and the counts of what it has removed.
+/// One [round](crate::tidy) of ACME tidy, and the counts of what it has removed.
 #[derive(Default)]
 pub(crate) struct AcmeTidyRun {
     pub(crate) removed_orders: u64,
     pub(crate) removed_accounts: u64,
-    /// The stored tidy operation that this round continues. Each step is conditional on it.
+    /// The stored operation that this round continues in the background, if any. Each step commits only if that has not been cancelled or replaced.
     pub(crate) pending: Option<TidyCutoffs>,
 }
 
@@ -83,7 +82,7 @@ impl AcmeTidyRun {
                     AcmeTidyRecordType::Order => {
                         batch_len += self.tidy_order(cx, &name, cutoff).await?
                     }
-                    // A certificate's expiry does not change, and only a stored certificate can be revoked by its owner.
+                    // The record need not be read: the entry is due because the certificate has expired or is no longer stored.
                     AcmeTidyRecordType::Owner => cx.store.remove::<AcmeCertificateOwner>(&name),
                     AcmeTidyRecordType::Account => {
                         batch_len += self.tidy_account(cx, &name, cutoff).await?
@@ -100,7 +99,7 @@ impl AcmeTidyRun {
         Ok(true)
     }
 
-    /// Removes an order, or indexes it again. Returns the approximate number of records written.
+    /// Removes the order of the index entry `name` (`ACCOUNT,ORDER`) if it is due, and otherwise indexes it again. Returns the approximate number of records written.
     async fn tidy_order(&mut self, cx: Cx<'_>, name: &str, cutoff: i64) -> Result<usize, Failure> {
         let Some((account_id, id)) = name.split_once(',') else {
             return Ok(0);
@@ -110,11 +109,12 @@ impl AcmeTidyRun {
             return Ok(1);
         };
         self.removed_orders += 1;
+        // The account may now be unused. Time 0 makes its entry due at once.
         ACCOUNTS.add(cx, account_id, 0);
         Ok(order.authorizations.len() + 2)
     }
 
-    /// Removes an unused account that has no orders, or indexes a recently used one again. Returns the approximate number of records written.
+    /// Removes an unused account that has no orders, or indexes a recently used one again. An unused account with orders is indexed again when an order is removed. Returns the approximate number of records written.
     async fn tidy_account(&mut self, cx: Cx<'_>, id: &str, cutoff: i64) -> Result<usize, Failure> {
         let Some(account) = cx.store.get::<AcmeAccountRecord>(id).await? else {
             return Ok(0);
@@ -157,7 +157,7 @@ async fn tidy_by_scan(cx: Cx<'_>, cutoff: i64, max_removals: u64) -> Result<(u64
             } else {
                 has_orders = true;
             }
-            // Commit even if nothing was removed: the next command must not depend on all earlier reads.
+            // Commit even if nothing was removed, so that the next command is not conditional on all earlier reads.
             cx.store.commit_now().await?;
         }
 
@@ -221,7 +221,7 @@ async fn load_account_if_stale(
     Ok(account.filter(|account| account.changed_at_secs() < cutoff))
 }
 
-/// The accounts with a certificate that expires after `cutoff`. Orders cannot be used for this, because version 0.1.0 removed them after a day.
+/// The accounts with a certificate that expires after `cutoff`. It also removes the owner records that it finds to be obsolete. Orders cannot be used for this, because version 0.1.0 removed them after a day.
 async fn accounts_with_certificates(cx: Cx<'_>, cutoff: i64) -> Result<BTreeSet<String>, Failure> {
     let mut holders = BTreeSet::new();
     for serial in cx.store.names::<AcmeCertificateOwner>("").await? {

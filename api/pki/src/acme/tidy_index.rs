@@ -1,6 +1,6 @@
-//! The indexes that tell `tidy_acme` which orders and accounts may be due, from feature level 2 on.
+//! The [time indexes](crate::time_index) that tell `tidy_acme` which orders and accounts may be due for removal, from feature level 2 on.
 //!
-//! Invariants
+//! Invariants, once the backfill has indexed the older records
 //! - An order is in [`OPEN_ORDERS`] or in [`ISSUED_ORDERS`].
 //! - An account without orders is in [`ACCOUNTS`]: removing an order adds an entry for its account.
 
@@ -46,6 +46,7 @@ impl StoredRecord for AcmeLastExpiry {
     const FOLDER: &str = "acme/last-expiry";
 }
 
+/// The name of an order in an index: `ACCOUNT,ORDER`.
 fn entry_name(account_id: &str, id: &str) -> String {
     [account_id, ",", id].concat()
 }
@@ -65,7 +66,7 @@ pub(super) fn add_order(
         .put(account_id, &AcmeRecentOrder { id: id.to_owned() })
 }
 
-/// Indexes an order whose certificate expires at `not_after`.
+/// Moves an order to [`ISSUED_ORDERS`]. Its certificate expires at `not_after`.
 pub(super) fn mark_issued(
     cx: Cx<'_>,
     account_id: &str,
@@ -95,7 +96,7 @@ pub(super) async fn reindex_order(cx: Cx<'_>, account_id: &str, id: &str) -> Res
     Ok(())
 }
 
-/// Whether an account has an order. A concurrent new order makes the transaction fail.
+/// Whether an account has an order. A concurrent new order makes the transaction fail, because it writes the [`AcmeRecentOrder`] that is read here.
 pub(super) async fn has_orders(cx: Cx<'_>, account_id: &str) -> Result<bool, Failure> {
     if let Some(recent) = cx.store.get::<AcmeRecentOrder>(account_id).await?
         && cx
@@ -182,6 +183,7 @@ async fn backfill_accounts(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
     Ok(true)
 }
 
+/// Indexes the owner records of certificates, and computes each account's [`AcmeLastExpiry`] from them.
 async fn backfill_owners(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
     let Some(mut backfill) = TimeIndexBackfill::resume(cx, OWNERS.0, limit).await? else {
         return Ok(true);
