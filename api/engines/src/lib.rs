@@ -1,6 +1,6 @@
 //! The secrets engines of Strongroom, which handle the requests below a mount. Each is a table of endpoints, and reaches the server only through the kit.
 //!
-//! `recorded/` holds requests with the responses of a real server, which every engine must reproduce.
+//! `recorded/`, beside `src/`, holds the tests' data from other implementations: requests with OpenBao's responses for KV and the cubbyhole, and keys and outputs for SSH and transit.
 #![cfg_attr(
     test,
     allow(

@@ -1,9 +1,9 @@
 //! The RabbitMQ secrets engine: creates broker users through the management API, and deletes them when their leases expire or are revoked.
 //!
 //! Invariants
-//! - A pending lease is committed before its user is created, so the user is deleted even if the request is interrupted.
-//! - An existing user is never reused: the broker would replace its password, and revoking the lease would delete it.
-//! - The administrator's password is seal-wrapped and never returned. Every update of the connection must supply it again.
+//! - A provisional lease, which is revoked unless the request completes, is committed before its user is created. The user is therefore deleted even if the request is interrupted.
+//! - A username that exists at the broker is refused: creating the user would replace its password, and revoking the lease would delete it. The lookup and the creation are separate calls, so `username_template` must generate unique names.
+//! - The administrator's password is never returned, and is seal-wrapped unless `disable_sealwrap` suspends that. Every update of the connection must supply it again.
 
 use std::collections::BTreeMap;
 
@@ -171,6 +171,7 @@ impl RabbitMqConnection {
     }
 }
 
+/// Converts an error status: a gateway error means that the broker is unreachable ([`Failure::Away`]), and any other that it rejected the call.
 fn check_status(action: &str, status: u16) -> Result<(), Failure> {
     let reason = format!("failed to {action}: RabbitMQ returned status {status}");
     match status {
@@ -287,6 +288,7 @@ fn parse_json_field<T: DeserializeOwned + Default>(field: &str, json: &str) -> R
         .map_err(|error| Failure::BadRequest(format!("failed to unmarshal {field}: {error}")))
 }
 
+// The internal data of a lease: the user that its revocation deletes.
 /// What a lease keeps.
 #[derive(Serialize, Deserialize, JsonSchema)]
 struct RabbitMqLeaseData {

@@ -1,4 +1,4 @@
-//! Replays the requests in `recorded/` and compares the responses with those of the real server.
+//! Replays the requests in `recorded/*.txt` and compares the responses with those that OpenBao gave.
 
 #[path = "../../identity/src/recorded.rs"]
 mod runner;

@@ -1,4 +1,4 @@
-//! Vault's fields for loaded snapshots, which the engines refuse.
+//! Vault Enterprise's request fields for reading or recovering from a snapshot that is loaded beside the live data. The cubbyhole and SSH engines refuse them.
 
 use strongroom_kit::UnsupportedField;
 

@@ -2,7 +2,7 @@
 //!
 //! Attribution costs a read and a write per change, so it is a separate record that exists only in mounts with `record_attribution`.
 //!
-//! Invariant: that setting cannot be disabled, so a record covers every change since it was created.
+//! Invariant: that setting cannot be disabled, so no later write, deletion or undeletion of a version goes unrecorded. Destroying a version and updating the metadata are not attributed, and only the newest [`MAX_ATTRIBUTED_VERSIONS`] attributions of each kind are kept.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use strongroom_kit::{Cx, Failure, Operation, StoredRecord};
 
 use super::{KvConfig, KvKeyMetadata};
 
-/// Maximum number of versions with an attribution. The record is one Raft entry: without a bound, a high `max_versions` would make a secret unwritable.
+/// Maximum number of versions in each map of [`KvAttributions`]. The record must fit in a Raft entry: without a bound, a high `max_versions` would make a secret unwritable.
 const MAX_ATTRIBUTED_VERSIONS: usize = 500;
 /// Display names are truncated to this many characters.
 pub(super) const MAX_ACTOR_CHARS: usize = 128;

@@ -387,7 +387,7 @@ async fn update_versions(
     Ok(changed)
 }
 
-/// Attributes the change of the `changed` versions to the caller, if the mount has `record_attribution`.
+/// Attributes the change of the versions in `changed_numbers` to the caller, if the mount has `record_attribution`.
 async fn record_attribution<'a>(
     cx: Cx<'_>,
     path: &str,

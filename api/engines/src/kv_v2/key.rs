@@ -1,6 +1,8 @@
 //! The stored metadata of a secret, and the operations that keep it consistent with the data of its versions.
 //!
-//! The metadata (the *key*) is rewritten with every version, so it is stored as a protocol buffer, which takes a fifth of the size of JSON. The JSON that earlier builds stored is still read: it begins with `{`, which no encoded [`KvKeyMetadataProto`] does.
+//! The metadata (in Vault, the *key metadata* or *key*) is rewritten with every version, so it is stored as a protocol buffer, which takes a fifth of the size of JSON. The JSON that earlier builds stored is still read: it begins with `{`, which no encoded [`KvKeyMetadataProto`] does.
+//!
+//! A *slot* is the numbered storage entry that holds the data of one version: see `versions.rs`.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -36,7 +38,7 @@ pub(super) struct KvKeyMetadata {
     pub(super) settings_version: u64,
     pub(super) created: u64,
     pub(super) updated: u64,
-    /// The secret's data if it is still where KV version 1 stored it, at the secret's own path. [`Self::save`] moves it to slot 1.
+    /// The secret's data, if it is still *left* where KV version 1 stored it, at the secret's own path. [`Self::save`] moves it to slot 1.
     #[serde(skip)]
     left: Option<ZeroizingVec>,
 }
@@ -233,7 +235,7 @@ impl KvKeyMetadata {
         self.versions.get_mut(self.version_index(number)?)
     }
 
-    /// Loads version `number`, or the latest if `number` is 0 or negative. Fails with 404 if the version never existed or was pruned.
+    /// Loads version `number`, or the latest if `number` is 0 or negative. Fails with 404 if the version never existed or was pruned, and with a write conflict ([`Failure::Overtaken`]) if its data is missing three times in a row.
     pub(super) async fn load_version(
         cx: Cx<'_>,
         path: &str,

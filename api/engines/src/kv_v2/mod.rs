@@ -3,8 +3,9 @@
 //! Records are stored in the mount's folder `.`, which no client can name:
 //! - `./config`: [`KvConfig`];
 //! - `./keys/<path>`: [`KvKeyMetadata`], the metadata of a secret;
-//! - `./versions/<path>.<slot>`: the data of a version (`versions.rs`), seal-wrapped if the mount has seal wrap enabled;
-//! - `./attribution/<path>`: the callers that wrote and deleted the versions, if the mount records them.
+//! - `./versions/<path>.<slot>`: the data of a version, in a numbered entry that later versions reuse (`versions.rs`), seal-wrapped if the mount has seal wrap enabled;
+//! - `./attribution/<path>`: the callers that wrote and deleted the versions, if the mount records them;
+//! - `./upgraded`: [`KvUpgradeTime`], if the mount was upgraded from KV version 1.
 //!
 //! Invariants
 //! - A version has data if and only if the secret's metadata lists it and it is not destroyed.
@@ -34,7 +35,7 @@ use super::kv_v1::{KvSecretPath, SEAL_WRAPPED, is_secret_path, parse_secret};
 
 /// The folder of a KV mount that holds all records of KV version 2.
 pub const KV_INTERNAL: &str = ".";
-/// The folder that holds exactly one metadata record for each secret of KV version 2.
+/// The folder that holds one metadata record for each secret of KV version 2. A secret that KV version 1 stored has none until it first changes.
 pub const KV_METADATA: &str = <KvKeyMetadata as strongroom_kit::Storable>::FOLDER;
 
 const LIST_ONLY_REASON: &str = "it applies to listing";

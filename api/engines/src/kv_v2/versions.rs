@@ -1,6 +1,6 @@
 //! The retained versions of a secret, and the slots that hold their data.
 //!
-//! The data of a version is stored in a *slot*. A new version reuses the slot of a version that it prunes, so that a frequently written secret overwrites rows instead of leaving a trail of deleted ones.
+//! The data of a version is stored in a *slot*, a numbered storage entry of the secret. A new version reuses the slot of a version that it prunes, so that a frequently written secret overwrites entries instead of leaving a trail of deleted ones.
 //!
 //! Invariants
 //! - Versions are consecutive, oldest first, and no two have the same slot.
@@ -26,7 +26,7 @@ pub(super) struct KvVersionRecord {
     slot: u64,
     /// Time at which the version was or will be soft-deleted.
     pub(super) deletion: Option<u64>,
-    /// A request deleted the version, so it also counts as deleted on nodes whose clock has not reached `deletion`.
+    /// Whether a request deleted the version. If so, it also counts as deleted on nodes whose clock has not reached `deletion`.
     deleted: bool,
     /// The data was permanently removed.
     pub(super) destroyed: bool,
@@ -46,6 +46,7 @@ pub(super) struct KvVersionsProto {
     ends: Vec<KvVersionDeletionProto>,
 }
 
+/// The deletion state of one version. The last three fields are those of [`KvVersionRecord`].
 #[derive(Message)]
 struct KvVersionDeletionProto {
     /// Zero-based index of the version in the list.

@@ -161,7 +161,7 @@ pub(super) struct CreateSshIssuerRequest {
 }
 
 impl CreateSshIssuerRequest {
-    /// Whether the request imports the key that `issuer` already has, and so changes nothing.
+    /// Whether the request names the same public key or managed key that `issuer` has. The comment of a public key is ignored.
     async fn has_same_key_as(&self, cx: Cx<'_>, issuer: &SshIssuer) -> Result<bool, Failure> {
         if let Some(reference) =
             ManagedKeyRef::from_fields(&self.managed_key_name, &self.managed_key_id)?
@@ -227,7 +227,7 @@ async fn generate_or_import_key(
         ));
     }
 
-    // Keep the caller's text so that it reads back unchanged, unless sshd could not parse it.
+    // Keep the caller's text so that it reads back unchanged, unless it is not a valid line of `authorized_keys`.
     if PublicKey::from_openssh(public.trim()).is_ok() {
         return Ok((key, public.clone()));
     }
@@ -242,7 +242,7 @@ pub(super) fn authorized_keys_line(key: &PublicKey) -> Result<String, Failure> {
     Ok(format!("{}\n", text.trim_end()))
 }
 
-/// Creates an issuer with a generated, imported or managed key. If an issuer already has that key, returns it instead.
+/// Creates an issuer with a generated, imported or managed key. If an issuer has the same managed key and the same text of its public key, including the comment, returns that issuer instead.
 pub(super) async fn create_issuer(
     cx: Cx<'_>,
     params: CreateSshIssuerRequest,
@@ -305,7 +305,7 @@ pub(super) async fn create_issuer(
     })
 }
 
-/// Creates or imports the default issuer. An existing one is never replaced, because hosts trust only its key.
+/// Creates or imports the default issuer. If there is one, any other key is refused, because hosts trust only the existing key.
 pub(super) async fn create_default_issuer(
     cx: Cx<'_>,
     mut params: CreateSshIssuerRequest,

@@ -1,4 +1,4 @@
-//! CA keys, and the key pairs generated for clients. aws-lc-rs generates them and signs; `ssh-key` handles the SSH formats.
+//! CA keys, and the key pairs generated for clients. aws-lc-rs does the cryptography, except for RSA signatures with SHA-1; `ssh-key` handles the SSH formats.
 
 use ::rsa::pkcs8::{DecodePrivateKey as _, EncodePrivateKey as _};
 use aws_lc_rs::{
@@ -156,6 +156,7 @@ pub(super) fn mpint_bytes(bytes: &[u8]) -> Vec<u8> {
     }
 }
 
+/// Encodes `bytes` as an SSH `string` (RFC 4251): a 32-bit length, then the bytes.
 pub(super) fn length_prefixed(bytes: &[u8]) -> Result<Vec<u8>, Failure> {
     let len = u32::try_from(bytes.len()).map_err(crypto_failure)?;
     Ok([&len.to_be_bytes(), bytes].concat())
@@ -295,7 +296,7 @@ impl SshPrivateKey {
                     PrivateKey::new(KeypairData::Ed25519(pair), "").map_err(crypto_failure)?;
                 key.to_openssh(LineEnding::LF).map_err(crypto_failure)?
             }
-            // PKCS#8 wraps the PKCS#1 key in a header of 26 bytes: at these key sizes, every length field takes three.
+            // PKCS#8 wraps the PKCS#1 key in a header of 26 bytes: at these key sizes, each of its two long length fields takes three bytes.
             SshKeyType::Rsa => {
                 let pkcs1_der = key.get(26..).ok_or(()).map_err(crypto_failure)?;
                 rsa::KeyPair::from_der(pkcs1_der).map_err(crypto_failure)?;

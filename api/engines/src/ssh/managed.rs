@@ -41,6 +41,7 @@ pub(super) fn public_key(key: &ManagedKey) -> Result<PublicKey, Failure> {
 /// A signer that holds the signature of one certificate, and refuses to sign any other.
 pub(super) struct SshManagedKeySigner {
     public: KeyData,
+    /// The message of the first call to sign, which is the only one that `signature` is returned for.
     message: OnceLock<Vec<u8>>,
     signature: Option<Signature>,
 }
@@ -79,6 +80,7 @@ impl SshManagedKeySigner {
             signer.message.get().ok_or(()).map_err(crypto_failure)?,
         );
 
+        // `false` selects PKCS#1 v1.5 instead of PSS for an RSA key.
         let mut signature = key.signer.sign(hashed.as_ref(), false).await?;
         if matches!(key.key_type, ManagedKeyType::Ec(_)) {
             let (r, s) = signature.split_at(signature.len() / 2);

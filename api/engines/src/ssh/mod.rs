@@ -11,8 +11,8 @@
 //! | `otp.rs`, `zero_address.rs` | OTPs, and the roles that issue them for any address |
 //!
 //! Invariants
-//! - Private keys are seal-wrapped, regardless of the mount's options.
-//! - An OTP is stored only as its hash, and is deleted on first use.
+//! - The issuers' private keys are seal-wrapped regardless of the mount's options, unless `disable_sealwrap` suspends seal wrap.
+//! - The engine stores an OTP only as its hash, and deletes it on first use.
 
 pub(crate) mod import;
 mod issuers;

@@ -1,6 +1,6 @@
 //! `creds/…`, `verify` and `lookup`: one-time passwords (OTPs), each valid for one login to one host. The host calls `verify` to learn which user an OTP belongs to.
 //!
-//! An OTP is stored under its hash, in a folder for the period in which it expires, so that unused ones can be found and removed.
+//! An OTP is stored under its hash, in a folder for the 32-day period in which it expires, so that unused ones can be found and removed.
 
 use std::net::IpAddr;
 

@@ -126,6 +126,7 @@ impl Default for SshRole {
     }
 }
 
+/// The value of `algorithm_signer` and `issuer_ref` that selects the default algorithm or issuer.
 const DEFAULT: &str = "default";
 const ALLOW_COMMAS_FIELD: &str = "allow_commas_in_identity_templates";
 /// The fields that reading an OTP role returns.
@@ -149,7 +150,7 @@ impl SshRole {
         self.key_type == "ca"
     }
 
-    /// Whether the value of `template`, an item of `allowed_users` or `allowed_domains`, may be a list.
+    /// Whether `template`, an item of `allowed_users` or `allowed_domains`, may expand to a comma-separated list.
     pub(super) fn allows_commas_in(&self, template: &str) -> bool {
         self.allow_commas_in_identity_templates
             || self.splits_metadata && is_metadata_template(template)
@@ -283,6 +284,7 @@ pub(super) async fn write_role(cx: Cx<'_>, change: PartialUpdate<SshRole>) -> Re
     }
 
     role.normalize_and_validate()?;
+    // `splits_metadata` is a third state of `allow_commas_in_identity_templates`, for a request that omits it: only metadata templates may expand to lists. Older nodes cannot read the field, so it needs the feature level.
     role.splits_metadata = !change.has_field(ALLOW_COMMAS_FIELD)
         && role.has_metadata_template()
         && cx.store.feature_level() >= Feature::VaultSettings.level();

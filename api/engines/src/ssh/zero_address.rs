@@ -1,4 +1,4 @@
-//! The stored list of roles whose one-time passwords are valid for any address.
+//! The stored list of *zero-address* roles: as if their `cidr_list` were `0.0.0.0/0`, they issue one-time passwords for any host.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

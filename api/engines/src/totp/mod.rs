@@ -1,8 +1,8 @@
-//! The TOTP secrets engine: generates one-time codes for imported keys, and validates codes for keys generated here.
+//! The TOTP secrets engine: generates and validates time-based one-time codes (RFC 6238), with keys that it has generated or imported.
 //!
 //! Invariants
-//! - Keys are seal-wrapped, regardless of the mount's options.
-//! - A code is accepted only once.
+//! - Keys are seal-wrapped regardless of the mount's options, unless `disable_sealwrap` suspends seal wrap.
+//! - A code is accepted only once. Writing or deleting a key clears the record of its used codes.
 
 #[cfg(test)]
 mod tests;

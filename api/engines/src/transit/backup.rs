@@ -50,6 +50,7 @@ struct TransitBackupArchive {
     keys: Vec<TransitBackupEntry>,
 }
 
+/// The settings of a key and the versions that may decrypt. *Policy* is Vault's internal name for a transit key; it is not an ACL policy.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct TransitBackupPolicy {
@@ -71,6 +72,7 @@ struct TransitBackupPolicy {
     archive_min_version: u32,
     min_available_version: u32,
     deletion_allowed: bool,
+    /// The number of the key type: see [`TransitKeyType::backup_type_number`].
     #[serde(rename = "type")]
     kind: u8,
     allow_plaintext_backup: bool,
@@ -106,6 +108,7 @@ struct TransitBackupEntry {
     rsa_key: Option<TransitBackupRsaKey>,
     rsa_public_key: Option<TransitBackupRsaPublicKey>,
     public_key: String,
+    /// Version of the convergent encryption scheme, or 0. Strongroom implements only version 3.
     convergent_version: i8,
     creation_time: u64,
     certificate_chain: Option<Vec<String>>,
@@ -532,7 +535,7 @@ pub(super) async fn restore_key(
 
     let (mut key, versions) = Box::pin(document.into_key_and_versions()).await?;
     key.check_fips_approved()?;
-    // Below that feature level, the same key is stored under its `mldsa-*` type name.
+    // Older nodes cannot read `has_parameter_set`. Without it, the same key is stored under its `mldsa-*` type name.
     key.has_parameter_set &= cx.store.feature_level() >= Feature::VaultSettings.level();
 
     if let Some(mut existing) = cx.store.get::<TransitKeyMetadata>(&name).await? {
@@ -561,7 +564,7 @@ fn invalid_backup_error() -> Failure {
 }
 
 impl TransitBackupDocument {
-    /// Converts the backup to a key and its versions. A backup may have been edited, so this accepts only a consistent, usable key.
+    /// Converts the backup to a key and its versions. A backup may have been edited, so this checks each version's key material, the minimum versions and the derivation settings.
     async fn into_key_and_versions(
         self,
     ) -> Result<(TransitKeyMetadata, BTreeMap<u32, TransitVersionRecord>), Failure> {
@@ -570,7 +573,7 @@ impl TransitBackupDocument {
             archived_keys,
         } = self;
         let kind = TransitKeyType::from_backup_type_number(policy.kind, policy.key_size > 0);
-        // Vault Enterprise uses one type number for all ML-DSA parameter sets, which here is that of `mldsa-87`.
+        // Vault Enterprise uses one type number for all ML-DSA parameter sets, which here is that of `mldsa-87`. So refuse a backup that names another parameter set than its number does here.
         let kind = kind.filter(|kind| {
             policy.parameter_set.is_empty()
                 || kind

@@ -37,6 +37,7 @@ const EMPTY_ATTRIBUTES: &[u8] = &[0xa0, 0];
 
 /// Returns the X.509 `AlgorithmIdentifier` of a key type's signatures, and the name of the hash to sign with.
 fn signature_algorithm(kind: TransitKeyType) -> Result<(Vec<u8>, &'static str), Failure> {
+    // DER-encoded OIDs: 1.2.840.10045.4.3.N (ECDSA with SHA-2) and 2.16.840.1.101.3.4.3.N (NIST's signature algorithms).
     let ecdsa = |last_arc| vec![6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, last_arc];
     let nist = |last_arc| vec![6, 9, 0x60, 0x86, 0x48, 1, 0x65, 3, 4, 3, last_arc];
     let (identifier, hash) = match kind {
@@ -47,7 +48,7 @@ fn signature_algorithm(kind: TransitKeyType) -> Result<(Vec<u8>, &'static str), 
         TransitKeyType::MlDsa44 => (nist(17), "none"),
         TransitKeyType::MlDsa65 => (nist(18), "none"),
         TransitKeyType::MlDsa87 => (nist(19), "none"),
-        // The parameters must be NULL (RFC 4055).
+        // sha256WithRSAEncryption, whose parameters must be NULL (RFC 4055).
         TransitKeyType::Rsa2048 | TransitKeyType::Rsa3072 | TransitKeyType::Rsa4096 => (
             vec![6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 11, 5, 0],
             "sha2-256",
@@ -211,7 +212,7 @@ pub(super) struct SetTransitCertificateResponse {
     certificate_chain: String,
 }
 
-/// Checks that the chain begins with a leaf certificate for `key`, and returns each certificate in normalized PEM.
+/// Checks that the chain begins with a leaf certificate for `key`, and returns each certificate in normalized PEM. No signature is verified.
 fn validate_chain(text: &str, key: &TransitKeyMaterial<'_>) -> Result<Vec<String>, Failure> {
     let rejection = |reason: &str| {
         Failure::BadRequest(format!("failed to persist certificate chain: {reason}"))

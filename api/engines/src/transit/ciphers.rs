@@ -160,6 +160,7 @@ fn force_oaep_if_required<'p>(
     if !key.kind.is_rsa() || cx.store.feature_level() >= Feature::VaultSettings.level() {
         return None;
     }
+    // `take` resets each padding to the default, OAEP.
     let changed = paddings
         .map(std::mem::take)
         .filter(|requested| *requested != RsaEncryptionPadding::Oaep);

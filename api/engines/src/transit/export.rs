@@ -1,4 +1,4 @@
-//! `export`: returns key material, only for keys that were irrevocably marked exportable.
+//! `export`: returns the public keys and certificates of any key, and secret material only of a key that is marked `exportable`.
 
 use std::collections::BTreeMap;
 

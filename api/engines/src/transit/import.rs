@@ -1,6 +1,6 @@
-//! Import of external keys, and their export to other servers (BYOK).
+//! Import of external keys, and their export to other servers (BYOK: bring your own key).
 //!
-//! Key material is always encrypted in transit. The sender generates an ephemeral AES key, and sends that key encrypted with the server's wrapping key (RSA-OAEP), followed by the key material wrapped with the AES key (AES-KWP, RFC 5649).
+//! At these endpoints, secret key material is always sent encrypted. The sender generates an ephemeral AES key, and sends that key encrypted with the server's wrapping key (RSA-OAEP), followed by the key material wrapped with the AES key (AES-KWP, RFC 5649).
 
 use std::collections::BTreeMap;
 
@@ -77,7 +77,7 @@ pub(super) async fn read_wrapping_key(
     Ok(Data(TransitWrappingKeyResponse { public_key }))
 }
 
-/// Stores the latest version of the key in `json`, a base64-decoded backup, as the mount's wrapping key.
+/// Stores the latest version of the key in `json`, a base64-decoded backup, as the mount's wrapping key. Only `strongroom operator import` uses it.
 pub async fn transit_wrapping_key(cx: Cx<'_>, json: &[u8]) -> Result<(), Failure> {
     let (key, mut versions) = backup::parse_backup(json).await?;
     let latest = versions.pop_last().map(|(_, version)| version.key);

@@ -62,7 +62,7 @@ pub(super) enum TransitKeyFamily {
 }
 
 impl TransitKeyType {
-    /// Every key type, with its name in Vault and its type number in backups.
+    /// Every key type, with its name and its type number in backups. The numbers are OpenBao's; up to 9, Vault's are the same.
     const ALL: [(Self, &'static str, u8); 18] = [
         (Self::Aes256, "aes256-gcm96", 0),
         (Self::P256, "ecdsa-p256", 1),
@@ -161,7 +161,7 @@ impl TransitKeyType {
         }
     }
 
-    /// Returns the length in bytes of a key that consists only of random bytes, or `None` for structured and variable-length keys.
+    /// Returns the length in bytes of a key that is stored as random bytes (the seed, for Ed25519 and ML-DSA), or `None` for structured and variable-length keys.
     pub(super) fn secret_len(self) -> Option<usize> {
         match self.family() {
             TransitKeyFamily::Aead(algorithm) => Some(algorithm.key_len()),
@@ -189,7 +189,7 @@ impl TransitKeyType {
         }
     }
 
-    /// Whether the key is a single secret from which other keys can be derived.
+    /// Whether a key of this type can be `derived`, which derives a separate key from it for each context.
     pub(super) fn supports_derivation(self) -> bool {
         self.is_symmetric() || self == Self::Ed25519
     }

@@ -560,7 +560,7 @@ async fn set_soft_deleted(
     }))
 }
 
-/// Disables a key until it is restored.
+/// Disables a key until it is restored: see [`LoadedTransitKey::find`].
 pub(super) async fn soft_delete(
     cx: Cx<'_>,
     TransitKeyPath { name }: TransitKeyPath,

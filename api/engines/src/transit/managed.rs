@@ -1,6 +1,6 @@
 //! Keys of type `managed_key`: each version is a key in an HSM, which signs (a key pair) or encrypts (an AES key). Verification needs only the public key, which is stored in the mount.
 //!
-//! Invariant: no operation with such a key uses secret material outside the HSM. A key pair does not encrypt, because it could not decrypt the result.
+//! Invariant: no operation with such a key uses secret material outside the HSM. A key pair does not encrypt, because managed key pairs only sign and could not decrypt the result.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use strongroom_kit::{
@@ -98,7 +98,7 @@ impl TransitKeyMetadata {
     }
 }
 
-/// Signs `message` in the HSM.
+/// Signs `message` in the HSM. A PSS salt is as long as the hash, also for `salt_length=auto`.
 pub(super) async fn sign(
     key: &ManagedKey,
     message: &[u8],

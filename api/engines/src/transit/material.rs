@@ -38,7 +38,7 @@ use super::{
 const HKDF_ZERO_SALT: [u8; 32] = [0; 32];
 
 impl TransitCurve {
-    /// Whether the FIPS module also hashes the message. ECDSA is an approved service only in that case.
+    /// Whether the FIPS module also hashes the message. It counts an ECDSA operation as FIPS-approved only in that case.
     fn hashes_in_fips_module(&self, options: &TransitSignatureOptions) -> bool {
         fips::ENABLED && !options.prehashed && options.hash == self.hash_name
     }
@@ -126,7 +126,7 @@ pub(super) struct TransitKeyMaterial<'k> {
     pub(super) key: &'k [u8],
     /// `SubjectPublicKeyInfo`, if the version has no private key.
     pub(super) public_key: &'k [u8],
-    /// Cache for the parsed form of an ECDSA `key`.
+    /// Cache for the parsed form of an ECDSA `secret`.
     pub(super) parsed_pairs: Option<&'k ParsedEcdsaKeyPairs>,
     /// The derivation context, for derived keys.
     pub(super) context: Option<&'k [u8]>,
@@ -543,7 +543,7 @@ impl<'k> TransitKeyMaterial<'k> {
     }
 }
 
-/// Extracts the PKCS#1 key from PKCS#8. The header takes 26 bytes, because for keys of 2048 bits and more every length field takes three.
+/// Extracts the PKCS#1 key from PKCS#8. The header takes 26 bytes, because for keys of 2048 bits and more each of its two long length fields takes three bytes.
 pub(super) fn pkcs1_from_pkcs8(pkcs8: &[u8]) -> Result<&[u8], Failure> {
     let pkcs1_der = pkcs8.get(26..).ok_or(()).map_err(crypto_failure)?;
     rsa::KeyPair::from_der(pkcs1_der).map_err(crypto_failure)?;

@@ -52,7 +52,7 @@ impl MlKemParameterSet {
             .into())
     }
 
-    /// Wraps a raw public key in a `SubjectPublicKeyInfo`.
+    /// Wraps a raw public key in a `SubjectPublicKeyInfo`: a SEQUENCE of the algorithm (OID 2.16.840.1.101.3.4.4.`oid_arc`) and the key as a BIT STRING.
     pub(super) fn to_spki(&self, raw_key: &[u8]) -> Vec<u8> {
         let parts: [&[u8]; 7] = [
             &[0x30, 0x82],

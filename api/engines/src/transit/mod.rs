@@ -1,4 +1,4 @@
-//! The transit secrets engine: encrypts, signs and hashes data for applications that never see the keys.
+//! The transit secrets engine: encrypts, signs and hashes data for applications, which need not see the keys.
 //!
 //! | File | Contents |
 //! |---|---|
@@ -18,9 +18,9 @@
 //! Ciphertexts, signatures and HMACs have Vault's formats, so those created by Vault are valid here. `recorded/transit.json` has examples.
 //!
 //! Invariants
-//! - Key material is seal-wrapped regardless of the mount's options, and is stored separately from the key's settings.
+//! - Key material is stored separately from the key's settings. It is seal-wrapped regardless of the mount's options, unless `disable_sealwrap` suspends seal wrap.
 //! - A request that only uses a key runs on any node and writes nothing, unless the key must first be created or rotated.
-//! - Invalid input in a batch item fails only that item. Any other error fails the whole request.
+//! - Invalid input in a batch item fails only that item, unless the checks before processing find it: for `encrypt`, a missing plaintext or a context in only some items, and for `verify`, a signature in only some. Any other error fails the whole request.
 
 mod agreement;
 mod backup;

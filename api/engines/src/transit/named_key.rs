@@ -1,9 +1,9 @@
 //! The stored form of a named key, and the versions of it that a request loads.
 //!
 //! Invariants
-//! - The secrets of each version are a separate, seal-wrapped record. The key's metadata lists the versions.
+//! - The secrets of each version are a separate record, marked for seal wrap. The key's metadata lists the versions.
 //! - A version is never written without the metadata; `version_cache.rs` relies on that.
-//! - A key is rotated on its first use after the rotation is due, so no timer is needed and all nodes agree.
+//! - There is no timer for automatic rotation. A key whose rotation is due is rotated by the next request that encrypts, signs or generates an HMAC with it; decrypting and verifying do not rotate it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,10 +56,12 @@ pub(super) struct TransitKeyMetadata {
     pub(super) kind: TransitKeyType,
     /// Size of an HMAC key, in bytes.
     pub(super) key_size: u32,
+    /// Whether each operation uses a key that is derived, by `derivation`, from the version's secret and the request's context.
     pub(super) derived: bool,
     pub(super) derivation: TransitKdf,
+    /// Whether the same plaintext and context yield the same ciphertext.
     pub(super) convergent: bool,
-    /// Whether the latest version was imported.
+    /// Whether the latest version was imported, or derived by ECDH.
     pub(super) imported: bool,
     /// Whether an imported key may be rotated, which generates a version on this server.
     pub(super) allow_rotation: bool,
@@ -74,7 +76,7 @@ pub(super) struct TransitKeyMetadata {
     pub(super) min_decryption_version: u32,
     /// Oldest version that a request may select for encryption or signing. 0 sets no minimum.
     pub(super) min_encryption_version: u32,
-    /// The available versions, each with its creation time in milliseconds since the Unix epoch.
+    /// The available versions, each with the time at which it was *made*, in milliseconds since the Unix epoch. The field name is part of the stored format.
     pub(super) made: BTreeMap<u32, u64>,
     /// For the type `managed_key`: the ID of each version's managed key.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -85,6 +87,7 @@ pub(super) struct TransitKeyMetadata {
 }
 
 impl StoredRecord for TransitKeyMetadata {
+    // As in Vault, which calls a transit key a policy.
     const FOLDER: &str = "policy";
 }
 
@@ -243,7 +246,7 @@ impl TransitKeyMetadata {
         }
     }
 
-    /// Splits `vault:vN:…` into the version and the rest, and checks that the version may decrypt or verify. `label` names the value in errors.
+    /// Splits `vault:vN:…` into the version and the rest, and checks that the version may decrypt or verify. `value_name` names the value in errors.
     pub(super) fn parse_versioned<'t>(
         &self,
         text: &'t str,
@@ -284,7 +287,7 @@ struct RsaRotationId {
     created_ms: u64,
 }
 
-/// Marks the automatic rotation of an RSA key as in flight. Meanwhile, other requests use the latest version instead of each generating a key of their own.
+/// Marks the automatic rotation of an RSA key as in flight on this node. Meanwhile, other requests use the latest version instead of each generating a key of their own.
 struct RsaRotationGuard(RsaRotationId);
 
 static RSA_ROTATIONS_IN_FLIGHT: Mutex<BTreeSet<RsaRotationId>> = Mutex::new(BTreeSet::new());
@@ -353,10 +356,11 @@ impl LoadedTransitKey {
         let key = &loaded_key.metadata;
         let created_ms = key.made.values().next_back().copied().unwrap_or_default();
         let period_ms = key.auto_rotate_period.0.saturating_mul(1000);
+        // `is_import_rehearsal`: the mount belongs to an import that is not yet activated. The source would lack the new version, and discarding the import would destroy it.
         let may_rotate = (!key.imported || key.allow_rotation) && !cx.store.is_import_rehearsal();
         let is_due = period_ms > 0 && cx.request.now_ms >= created_ms.saturating_add(period_ms);
 
-        // A key that this build may not rotate stays usable.
+        // A key that the `fips` build may not rotate stays usable.
         if is_due && may_rotate && key.check_fips_approved().is_ok() {
             let _guard = if key.kind.is_rsa() {
                 let Some(guard) = RsaRotationGuard::try_begin(name, created_ms) else {

@@ -117,7 +117,7 @@ pub(super) fn sign(
             digest::Digest::import_less_safe(hash, algorithm).map_err(|_| invalid_input())?;
         let pair = KeyPair::from_pkcs8(key).map_err(crypto_failure)?;
         let mut signature = vec![0; pair.public_modulus_len()];
-        // Signing is an approved service only if the FIPS module also hashes the message.
+        // The FIPS module counts signing as approved only if it also hashes the message.
         let signed = if fips::ENABLED && !options.prehashed {
             pair.sign(encoding, &SystemRandom::new(), message, &mut signature)
         } else {

@@ -61,7 +61,7 @@ impl LoadedTransitKey {
         }
     }
 
-    /// Like [`TransitItems::process`], but moves expensive work to the CPU pool, where a batch takes turns with other work.
+    /// Like [`TransitItems::process`], but moves expensive work to the CPU pool.
     pub(super) async fn process_items<
         I: TransitItemSize,
         T: TransitItemResponse + Send + 'static,
@@ -88,6 +88,7 @@ impl LoadedTransitKey {
     }
 }
 
+/// Processes a batch on the CPU pool a few milliseconds at a time, so that other work runs in between.
 async fn process_in_slices<I: TransitItemSize, T: TransitItemResponse + Send + 'static>(
     TransitItems { items, is_batch }: TransitItems<I>,
     partial_failure_status: Option<u16>,

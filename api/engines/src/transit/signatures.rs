@@ -22,7 +22,7 @@ use super::{
     signature_options::{PssSaltLength, TransitSignatureOptions},
 };
 
-/// Maximum PSS salt length, which is that of a 4096-bit key.
+/// Maximum PSS salt length, which is that of a 4096-bit key with SHA-256.
 const MAX_SALT_BYTES: usize = 478;
 
 /// A batch item to sign, verify or generate an HMAC for.
@@ -108,6 +108,7 @@ impl TransitSignatureRequest {
 
     fn signature_options(&self, kind: TransitKeyType) -> Result<TransitSignatureOptions, Failure> {
         let hash = self.hash_name();
+        // Signatures and HMACs support the same hashes, so an HMAC of dummy input checks the name.
         if !matches!(hash, "sha2-256" | "none") && compute_hmac(hash, &[0], &[]).is_none() {
             return Err(Failure::BadRequest(if hash == "mldsa-mu" {
                 "the hash algorithm mldsa-mu (external mu) is not supported: send the message \
@@ -212,6 +213,7 @@ impl TransitSignatureRequest {
     }
 }
 
+/// Whether the type signs a hash of the message (RSA, ECDSA), instead of the message itself (Ed25519, ML-DSA).
 fn signs_digests(kind: TransitKeyType) -> bool {
     matches!(
         kind.family(),

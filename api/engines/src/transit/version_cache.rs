@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A version is looked up by the identity of the key metadata that it was read for: the same allocation, not an equal value. Requests share that allocation until the metadata is written again, and no version is written without its metadata.
-//! - No entry outlives [`CACHE_TTL`] after it was read, even if its key is deleted or the node is sealed. There are at most [`MAX_ENTRIES`].
+//! - A timer removes each entry [`CACHE_TTL`] after it was inserted. Nothing removes it earlier, not even deleting the key or sealing the node. There are at most [`MAX_ENTRIES`].
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +22,7 @@ struct KeyVersionCacheKey {
     version_number: u32,
 }
 
-/// Caches versions `V` of keys `K`. Each entry holds its key, so that the address is not reused and the key is not modified in place.
+/// Caches key versions `V` by their key's metadata `K`. Each entry holds that metadata, so that its address is not reused and it is not modified in place.
 pub(super) struct KeyVersionCache<K, V>(Mutex<KeyVersionCacheEntries<K, V>>);
 
 type KeyVersionCacheEntries<K, V> = BTreeMap<KeyVersionCacheKey, (Arc<K>, Arc<V>)>;
@@ -49,7 +49,7 @@ impl<K: Send + Sync, V: Send + Sync> KeyVersionCache<K, V> {
         Some(Arc::clone(version))
     }
 
-    /// Caches a version, which must have been read after `key`, unless the cache is full.
+    /// Caches a version, which must have been read after `metadata`, unless the cache is full.
     pub(super) fn insert(&'static self, key: &Arc<K>, version_number: u32, version: &Arc<V>) {
         let entry_key = cache_key(key, version_number);
         let mut entries = self.lock_entries();
