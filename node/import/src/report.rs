@@ -22,7 +22,7 @@ pub struct ImportRecordCounts {
     pub converted: u64,
     /// Indexes, caches, expired entries, and the source's own cluster state.
     pub unneeded: u64,
-    /// Records that are left out, and named in a finding.
+    /// Records that are left out or disabled. A finding covers each, or the mount, namespace or token that it belongs to.
     pub reported: u64,
 }
 
@@ -52,7 +52,7 @@ pub struct ImportFinding {
 }
 
 impl ConversionReport {
-    /// Whether nothing is missing or disabled.
+    /// Whether no finding reports a missing or disabled object.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.findings

@@ -1,4 +1,4 @@
-//! Converts the SSH engine: issuers and roles.
+//! Converts the SSH engine: issuers and roles. A mount of Vault, or of an early OpenBao, has a *single CA* instead of issuers.
 
 use std::collections::BTreeMap;
 
@@ -83,7 +83,7 @@ fn convert_issuers(job: &MountJob<'_, '_>) -> Result<bool, ImportError> {
     Ok(has_rsa_ca == Some(true))
 }
 
-/// In an attempt: returns the key at the first of `paths` that exists, or an empty key if neither does.
+/// In an [attempt](MountJob::attempt), the atomic conversion of one object: returns the key at the first of `paths` that exists, or an empty key if neither does.
 fn take_ca_key(job: &MountJob<'_, '_>, paths: [&str; 2]) -> Result<Secret, ConversionError> {
     let [current, legacy] = paths.map(|path| job.consume_record(path));
     let Some(stored) = current?.or(legacy?) else {
@@ -123,7 +123,7 @@ fn convert_roles(job: &MountJob<'_, '_>, has_rsa_ca: bool) -> Result<(), ImportE
     })?;
     let mut zero_address_roles = zero_address_roles.unwrap_or_default();
 
-    // Whether each zero-address role was imported.
+    // Whether each zero-address role, which issues OTPs for any host, was imported.
     let mut imported: BTreeMap<_, _> = zero_address_roles
         .iter()
         .map(|name| (name.clone(), false))
@@ -183,7 +183,7 @@ fn role_fields(
         );
     }
 
-    // The source upgrades a role when it is used, so older forms can remain.
+    // The source upgrades a role when it is used, so older forms can remain. Before version 2, the default algorithm of an RSA CA was `ssh-rsa`; before version 3, `not_before_duration` was not stored.
     let version: u32 = role.take("role_version")?;
     if version < 2 && has_rsa_ca {
         role.set("algorithm_signer", "ssh-rsa");

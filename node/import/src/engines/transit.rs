@@ -1,5 +1,7 @@
 //! Converts transit keys. Each key becomes a backup for the `restore` endpoint, which preserves whether it is exportable.
 //!
+//! The source stores a key as a *policy* record, with its settings and the versions that may decrypt, and an *archive* record with all versions.
+//!
 //! Invariant: if a key is left out, `encrypt` creates no key in the mount. Otherwise there could be ciphertexts of two different keys under one name.
 
 use std::collections::BTreeMap;

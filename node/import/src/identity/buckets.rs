@@ -1,4 +1,4 @@
-//! Reads buckets: the 256 records into which the source packs all entities, all groups, or all local aliases.
+//! Reads buckets: the 256 records into which the source packs all entities, all groups, or all local aliases (those of mounts that it does not replicate).
 
 use prost::Message as _;
 
@@ -29,7 +29,7 @@ pub(super) const LOCAL_ALIASES: IdentityBucketKind = IdentityBucketKind {
     message_types: &["LocalAliases"],
 };
 
-/// Calls `convert_item` with the ID and the encoded message of each item, in one attempt for each bucket. Any failure stops the import.
+/// Calls `convert_item` with the ID and the encoded message of each item, in one atomic [attempt](MountJob::attempt) for each bucket. Any failure stops the import.
 pub(super) fn for_each_item(
     job: &MountJob<'_, '_>,
     kind: &IdentityBucketKind,

@@ -1,6 +1,6 @@
 //! Converts entities and their aliases. The buckets are read twice, so that only IDs and names stay in memory.
 //!
-//! The source tolerates duplicates that Strongroom cannot distinguish. If several entities have the same alias, all of them are disabled: a login could otherwise reach another user's entity.
+//! The source tolerates duplicates that Strongroom cannot distinguish. If several entities have the same alias of an imported mount, all of them are disabled: a login could otherwise reach another user's entity.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -26,7 +26,7 @@ pub(super) struct EntityConverter<'j, 'a> {
     index_by_id: HashMap<String, usize>,
     /// The encoded aliases of local mounts, by the entity's ID.
     local_aliases: HashMap<String, Vec<u8>>,
-    /// The keys of the aliases that several entities have.
+    /// The lookup keys ([`alias_key`]) of the aliases that several entities have.
     duplicate_alias_keys: HashSet<String>,
 }
 

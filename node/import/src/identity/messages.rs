@@ -44,6 +44,7 @@ pub(super) struct EntityProto {
     pub(super) created: Option<Timestamp>,
     #[prost(message, optional, tag = "6")]
     pub(super) updated: Option<Timestamp>,
+    /// The IDs of the entities that were merged into this one.
     #[prost(string, repeated, tag = "7")]
     pub(super) merged: Vec<String>,
     #[prost(string, repeated, tag = "8")]
@@ -79,6 +80,7 @@ pub(super) struct AliasProto {
     pub(super) created: Option<Timestamp>,
     #[prost(message, optional, tag = "9")]
     pub(super) updated: Option<Timestamp>,
+    /// The IDs of the entities that had this alias before they were merged.
     #[prost(string, repeated, tag = "10")]
     pub(super) merged_from: Vec<String>,
     #[prost(btree_map = "string, string", tag = "12")]
@@ -179,8 +181,10 @@ pub(super) struct MfaEnforcementProto {
     pub(super) namespace_id: String,
     #[prost(string, repeated, tag = "3")]
     pub(super) method_ids: Vec<String>,
+    /// The accessors of the auth methods that it applies to.
     #[prost(string, repeated, tag = "4")]
     pub(super) accessors: Vec<String>,
+    /// The types of the auth methods that it applies to.
     #[prost(string, repeated, tag = "5")]
     pub(super) types: Vec<String>,
     #[prost(string, repeated, tag = "6")]

@@ -229,7 +229,7 @@ impl MfaConverter<'_, '_> {
         self.enforced_group_ids.contains(id)
     }
 
-    /// In an attempt: converts the TOTP secrets of `entity`. If a secret is missing, the entity's logins fail that MFA method.
+    /// In an [attempt](MountJob::attempt), the atomic conversion of one object: converts the TOTP secrets of `entity`. If a secret is missing, the entity's logins fail that MFA method.
     pub(super) fn convert_secrets(&self, entity: &EntityProto) -> Result<(), ImportError> {
         for (method_id, enrollment) in &entity.enrollments {
             let has_method = self.stored_method_ids.contains(method_id)

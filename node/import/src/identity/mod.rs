@@ -74,7 +74,7 @@ impl RestrictivePolicies {
     }
 }
 
-/// In an attempt: runs a function of [`import`]. Its writes are not cached.
+/// In an [attempt](MountJob::attempt), the atomic conversion of one object: runs a function of [`import`]. Later transactions cannot read its writes.
 fn run_in_transaction(
     job: &MountJob<'_, '_>,
     work: impl FnOnce(&Transaction<'_>) -> Result<(), Failure>,
@@ -128,7 +128,7 @@ fn convert_alias(alias: messages::AliasProto) -> import::ImportedAlias {
     }
 }
 
-/// Returns the key by which Strongroom looks up an alias.
+/// Returns the key by which Strongroom looks up an alias: the mount's accessor, and the name in the lower case of stored names (`legacy_case`).
 fn alias_key(alias: &messages::AliasProto) -> String {
     format!("{}/{}", alias.mount_accessor, alias.name.legacy_case())
 }

@@ -168,7 +168,7 @@ fn convert_scope(job: &MountJob<'_, '_>, name: &str, stored: &[u8]) -> Result<()
     let template: String = record.take("template")?;
     record.finish()?;
     check_template(job, &format!("oidc/scope/{name}"), &template);
-    // The write is cached, because a provider checks that its scopes exist.
+    // The write is cached in memory for later transactions, because a provider checks that its scopes exist.
     job.run_in_engine(async move |cx: Cx<'_>| {
         import::oidc_scope(cx.store, name, description, template)
     })
@@ -208,6 +208,7 @@ fn convert_client(
 ) -> Result<(), ConversionError> {
     let mut record = JsonRecord::parse(stored)?;
     let secret: Secret = record.take("client_secret")?;
+    // 0 is a confidential client, and 1 a public one.
     let client_secret = match record.take::<u32>("type")? {
         0 if !secret.reveal().is_empty() => Some(secret),
         1 => None,

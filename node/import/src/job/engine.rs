@@ -21,7 +21,7 @@ thread_local! {
 }
 
 impl MountJob<'_, '_> {
-    /// In an attempt: writes to an endpoint of the mount, which must not call another system. Its writes are cached, so later calls can read them.
+    /// In an [attempt](MountJob::attempt), the atomic conversion of one object: writes to an endpoint of the mount, which must not call another system. Its writes are cached, so later calls can read them.
     pub(crate) fn write_endpoint(
         &self,
         path: &str,
@@ -70,6 +70,7 @@ impl MountJob<'_, '_> {
         let mut response = self.transact(path, fields, write_mode, async |cx: Cx<'_>| {
             table.handle_request(&(), cx.store, cx.request).await
         })?;
+        // A `refusal` is an error with which a handler still commits its writes. Here it fails the attempt.
         match response.refusal.take() {
             Some(refusal) => Err((*refusal).into()),
             None => Ok(response),
@@ -84,6 +85,7 @@ impl MountJob<'_, '_> {
         write_mode: WriteMode,
         work: impl AsyncFnOnce(Cx<'_>) -> Result<T, Failure>,
     ) -> Result<T, ConversionError> {
+        // The mount's settings, as its engine sees them.
         let mut mount = import::facts(&self.mount.target);
         if self.mount.target.config.max_lease_ttl == 0 {
             mount.max_lease_ttl = UNLIMITED_TTL_SECONDS;
@@ -142,6 +144,7 @@ fn check_field_names(row: &'static Row, fields: &RequestFields) -> Result<(), Co
 
 /// Returns the names of the fields that an endpoint recognizes, or an empty list if it accepts any field.
 fn field_names(row: &Row) -> Vec<String> {
+    // `ask` generates the JSON Schema of the request's fields.
     let schema = (row.ask)();
     let declared = schema.get("properties").and_then(Value::as_object);
     let declared = declared

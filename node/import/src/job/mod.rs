@@ -1,6 +1,6 @@
-//! The conversion of one mount: its records in the snapshot, its engine in memory, and its findings.
+//! The conversion of one mount: its records in the snapshot, its engine in memory, and its findings, which are its entries in the report.
 //!
-//! An *attempt* ([`MountJob::attempt`]) converts one object atomically. A function whose documentation starts with "In an attempt" must be called inside one.
+//! An *attempt* ([`MountJob::attempt`]) converts one object, such as a role or a key, atomically. A function whose documentation starts with "In an attempt" must be called inside one. To *send* an item is to pass it to the [`ImportSink`].
 //!
 //! Invariant: the writes of an attempt are sent completely or not at all, so no object is imported without its restrictions.
 
@@ -220,7 +220,7 @@ impl<'j, 'a> MountJob<'j, 'a> {
         self.pending.borrow_mut().items.push(item);
     }
 
-    /// In an attempt: queues a write to the mount's storage, without caching it.
+    /// In an attempt: queues a write to the mount's storage, as an [`ImportItem::Row`], which is one stored key-value pair. The job's engine cannot read it.
     pub(crate) fn put(&self, write: StorageWrite) {
         self.send(ImportItem::Row(ImportedRow {
             mount: self.mount.target.uuid.clone(),
@@ -250,7 +250,7 @@ impl<'j, 'a> MountJob<'j, 'a> {
             .add_finding(effect, &self.mount.target.path, subject, reason);
     }
 
-    /// Reports each record whose path starts with `prefix` and that is still pending.
+    /// Reports each record whose path starts with `prefix` and that no converter has handled.
     pub(crate) fn report_remaining(&self, prefix: &str, effect: FindingEffect, reason: &str) {
         for name in self.source.names(prefix) {
             let path = [prefix, name].concat();

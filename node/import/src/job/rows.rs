@@ -1,4 +1,4 @@
-//! The in-memory storage that a job's engine reads and writes.
+//! The in-memory storage that a job's engine reads and writes. It also collects all writes, which the job sends to the server if their *attempt*, the atomic conversion of one object, succeeds.
 
 use std::{
     collections::BTreeMap,
@@ -25,6 +25,7 @@ pub(super) struct ConversionRows(Mutex<ConversionRowsState>);
 
 #[derive(Default)]
 struct ConversionRowsState {
+    /// The cached values, by path.
     values: BTreeMap<String, ZeroizingVec>,
     /// The paths and previous values that the current attempt has replaced, in order.
     undo_log: Vec<(String, Option<ZeroizingVec>)>,
@@ -43,6 +44,7 @@ impl ConversionRows {
         self.state().write_mode = write_mode;
     }
 
+    /// Commits a transaction: queues its writes for the job, and caches them if the write mode says so.
     pub(super) fn apply(&self, changes: ReadWriteSet) {
         let mut state = self.state();
         let is_cached = state.write_mode == WriteMode::Cached;
@@ -84,6 +86,7 @@ impl StorageView for ConversionRows {
         let value = self.state().values.get(path).cloned();
         Ok(value.map(|value| StoredValue {
             value,
+            // The `mod_index`. Any value will do, because no commit checks it.
             written_at: 1,
         }))
     }

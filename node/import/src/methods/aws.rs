@@ -110,6 +110,7 @@ fn convert_instance(job: &MountJob<'_, '_>, id: &str, json: &[u8]) -> Result<(),
     let disallow_reauthentication: bool = entry.take("disallow_reauthentication")?;
     let instance = ImportedInstance {
         role: entry.take("role")?,
+        // An instance with an empty nonce cannot log in again.
         nonce: if disallow_reauthentication {
             Secret::default()
         } else {

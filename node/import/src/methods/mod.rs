@@ -64,7 +64,7 @@ fn convert_each_lowercase_name(
     })
 }
 
-/// Rejects a name with uppercase letters, which would replace another object, and one with a slash, which would reach another endpoint.
+/// Rejects a name with uppercase letters, which could replace the object with that name in lowercase, and one with a slash, which would reach another endpoint.
 fn check_name(name: &str) -> Result<(), ConversionError> {
     if name.contains('/') || name.contains(char::is_uppercase) {
         return Err(ConversionError::skipped(

@@ -12,7 +12,7 @@ const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// Parses a record and moves its `token_*` fields to the request.
 ///
-/// `deprecated_fields` are the deprecated equivalents of these fields, in the notation of [`JsonRecord`]. A deprecated field applies if its `token_*` field is not set, and reads return it.
+/// `deprecated_fields` are the deprecated equivalents of these fields: `"ttl"` for `token_ttl`, or `"TTL=ttl"` if the stored name differs. A deprecated field applies if its `token_*` field is not set. It is also sent under its own name, so that reads return it.
 pub(super) fn parse_with_token_settings(
     job: &MountJob<'_, '_>,
     subject: &str,
@@ -109,7 +109,7 @@ pub(super) fn copy_metadata_choice(
     handler.finish().map(drop)
 }
 
-/// Moves a flag to the request. `default` is its value in the records of old versions, which did not store it.
+/// Moves a flag to the request. `mapping` is `"field"` or `"Stored=field"`. `default` is its value in the records of old versions, which did not store it.
 pub(super) fn copy_flag(
     object: &mut JsonRecord,
     entry: &str,

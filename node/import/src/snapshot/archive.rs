@@ -24,9 +24,10 @@ const GZIP_MAGIC_BYTE: u8 = 0x1f;
 const MAX_METADATA_BYTES: u64 = 1 << 20;
 const READ_BUFFER_BYTES: usize = 256 << 10;
 
-/// A snapshot file whose members match its unsealed checksums.
+/// A snapshot file whose members match `SHA256SUMS`. That file is in plaintext, so this detects damage but not tampering.
 pub(super) struct SourceArchive {
     pub(super) state: SpooledState,
+    /// `SHA256SUMS.sealed`: the same checksums, encrypted by the source's seal.
     pub(super) sealed_checksums: Vec<u8>,
     /// The SHA-256 of the whole file, in hexadecimal.
     pub(super) sha256: String,

@@ -43,12 +43,12 @@ impl SourceCipher {
     }
 }
 
-/// Whether `value` starts like a key term. JSON, protobuf and text never start with a zero byte.
+/// Whether `value` starts like a key term, a small big-endian number. JSON, protobuf and text never start with a zero byte.
 pub(super) fn is_encrypted(value: &[u8]) -> bool {
     value.first() == Some(&0)
 }
 
-/// The source's keyring. It borrows from the plaintext, so that no copy of a key outlives that buffer.
+/// The source's keyring. It borrows from the plaintext, which is zeroized, so that parsing leaves no other copy of an encoded key.
 #[derive(Deserialize)]
 struct SourceKeyring<'a> {
     #[serde(rename = "Keys", borrow)]
@@ -62,7 +62,7 @@ struct SourceTermKey<'a> {
     value: &'a str,
 }
 
-/// Decrypts the values in the spool.
+/// Decrypts the values in the spool, the temporary file that holds the snapshot's values.
 pub(super) struct SourceBarrier {
     root_key: SourceCipher,
     keys_by_term: HashMap<u32, SourceCipher>,

@@ -3,9 +3,9 @@
 //! In: the file, then the [`SourceSealKey`] of its [`SourceSeal`]. Out: a [`SourceSnapshot`].
 //!
 //! Invariants
-//! - The file is read once, and its checksums are verified before a key is needed.
-//! - No record is decrypted before the seal has authenticated the checksums.
-//! - Every record of a [`SourceSnapshot`] has been decrypted once, so reading it does not fail later.
+//! - The file is read once, and its plaintext checksums are verified before a key is needed.
+//! - No value of the barrier is decrypted before the seal has authenticated the checksums. Only the root key is decrypted earlier.
+//! - Every record of a [`SourceSnapshot`] has been decrypted once, so reading it later can fail only with an I/O error of the temporary file.
 //! - Only bytes that the file itself contains are written to disk, never decrypted values.
 
 mod archive;

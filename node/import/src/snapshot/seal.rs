@@ -1,6 +1,6 @@
 //! The source's seal, and the blobs that it has encrypted.
 //!
-//! Source: the wrappers of go-kms-wrapping.
+//! The formats are those of the wrappers in HashiCorp's go-kms-wrapping.
 
 use prost::Message as _;
 use serde::Deserialize;
@@ -113,12 +113,14 @@ impl SourceSeal {
     }
 }
 
+/// A value that the seal has encrypted: `BlobInfo` of go-kms-wrapping.
 #[derive(prost::Message)]
 pub(super) struct SealBlobProto {
     #[prost(bytes = "vec", tag = "1")]
     pub(super) ciphertext: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub(super) iv: Vec<u8>,
+    /// Whether the blob is a seal-wrapped storage value.
     #[prost(bool, tag = "4")]
     pub(super) wrapped: bool,
     #[prost(message, optional, tag = "5")]
@@ -129,6 +131,7 @@ pub(super) struct SealBlobProto {
 pub(super) struct SealKeyInfoProto {
     #[prost(string, tag = "3")]
     pub(super) id: String,
+    /// With a cloud seal: the data key that encrypts the blob, itself encrypted by the key management service.
     #[prost(bytes = "vec", tag = "5")]
     pub(super) wrapped_key: Vec<u8>,
 }

@@ -1,4 +1,4 @@
-//! Stores the snapshot's values, still encrypted, in an unnamed temporary file.
+//! The *spool*: an unnamed temporary file with the snapshot's values as the source stored them, which is encrypted for all values behind its barrier.
 
 use std::{
     fs::File,

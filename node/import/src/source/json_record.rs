@@ -1,4 +1,4 @@
-//! A JSON record whose fields are taken out one by one, so that none is dropped unnoticed.
+//! A JSON record of the source whose fields are taken out one by one, so that [`JsonRecord::finish`] can detect any that was not handled.
 
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -16,7 +16,7 @@ pub(crate) const TOKEN_TYPES: [&str; 5] = [
     "default-batch",
 ];
 
-/// A stored JSON object, and the request fields that are built from it. Both are wiped on drop.
+/// A stored JSON object, and the request fields that are built from it. What remains of both is wiped on drop.
 ///
 /// In a list of mappings, `"stored"` keeps the stored name in the request, and `"Stored=field"` renames it to `field`. A field that is absent or `null` is not sent.
 #[derive(Default)]
@@ -32,7 +32,7 @@ impl Drop for JsonRecord {
     }
 }
 
-/// Whether `value` is Go's zero value of its type.
+/// Whether `value` is Go's zero value of its type. An object counts as zero if all its fields do.
 pub(crate) fn is_zero(value: &Value) -> bool {
     match value {
         Value::Null => true,

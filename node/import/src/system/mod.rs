@@ -59,7 +59,7 @@ pub(crate) fn convert_settings(
     Ok(())
 }
 
-/// Runs an [attempt](MountJob::attempt) on the record at the full `path`, which lies outside the job's mount.
+/// Runs an atomic [attempt](MountJob::attempt) to convert the record at the full `path`, which lies outside the job's mount.
 fn convert_record_outside_mount(
     job: &MountJob<'_, '_>,
     path: &str,

@@ -20,6 +20,7 @@ pub(super) struct SourceMountEntry {
     pub(super) record_path: Option<String>,
     pub(super) is_auth: bool,
     pub(super) uuid: String,
+    /// A second UUID, which names the subfolder in which KV version 2 stores its records.
     pub(super) backend_aware_uuid: String,
     pub(super) namespace_id: String,
     /// The current name of its type.

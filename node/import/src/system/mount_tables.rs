@@ -166,6 +166,7 @@ fn add_mount(
         backend_aware_uuid,
     };
 
+    // A namespace's first four mounts are the built-in ones.
     let mut built_in = namespace.mounts.iter_mut().take(4);
     let mut status = ConversionStatus::Converted;
     if let Some(built_in_mount) = built_in.find(|candidate| {

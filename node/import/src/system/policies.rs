@@ -1,6 +1,6 @@
 //! Converts ACL, Sentinel and password policies.
 //!
-//! Invariant: no policy that the source enforces is left out, since its denials would be lost. A policy that cannot be enforced is stored as disabled, which denies every request of the tokens that have it.
+//! Invariant: no ACL policy or Sentinel role governing policy (`policy-rgp/`) that the source enforces is left out, since its denials would be lost. The exception is the unchanged text of [`BUILT_IN_POLICY_DIGESTS`]. A policy that cannot be enforced is stored as disabled, which denies every request of the tokens that have it.
 
 use sha2::{Digest as _, Sha256};
 use strongroom_api::policy::StoredPolicy;
@@ -25,7 +25,7 @@ const BUILT_IN_POLICY_DIGESTS: [(&str, &str); 2] = [
         "dcd2b0c209ce2dcf2721dae600ff5d7899e8e51c2a7e4f3699d84800028f9e06",
     ),
 ];
-/// The maximum size of a disabled policy's text that is stored, so that its row fits in a Raft entry.
+/// The maximum size of a disabled policy's text that is stored, so that its record fits in a Raft entry.
 const MAX_DISABLED_POLICY_BYTES: usize = 512 << 10;
 
 /// The outcome of parsing a policy that is not disabled.

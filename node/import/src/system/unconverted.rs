@@ -61,7 +61,7 @@ pub(super) fn mark_and_report(job: &MountJob<'_, '_>) {
             );
         }
     }
-    // The keyring is not encrypted with the barrier's own keys, so it may not decrypt like other records.
+    // A keyring whose rotation settings cannot be parsed counts as having the default ones.
     if has_custom_rotation_config(&records).unwrap_or(false) {
         let reason = "the source has its own settings for rotating the barrier key; set them with \
                       sys/rotate/config if they are to apply here";

@@ -1,6 +1,6 @@
 //! Finds a token's cubbyhole, and reads the wrapping information in it.
 //!
-//! A token's folder is its `cubbyhole_id`. Without one, it is the SHA-1 of the mount's UUID and the token's salted ID.
+//! A token's folder is its `cubbyhole_id`. Without one, it is the SHA-1 of the mount's UUID and the token's *salted ID*, the hash that names the token's record.
 
 use aws_lc_rs::digest;
 use strongroom_api::token::TokenEntry;

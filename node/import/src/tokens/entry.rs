@@ -54,7 +54,7 @@ pub(super) struct ValidSourceToken {
     pub(super) renewal_difference: Option<&'static str>,
 }
 
-/// Reads the token stored under `name`. Fails if its links, such as its ID, cannot be read.
+/// Reads the token stored under `name`, the salted hash of its ID. Fails if its [`SourceTokenLinks`], such as its ID, cannot be read.
 pub(super) fn read(
     converter: &TokenConverter<'_, '_>,
     namespace: &SourceNamespace,

@@ -19,7 +19,7 @@ use crate::{
 
 /// The stored number of the batch token type.
 const BATCH_TOKEN_TYPE: u8 = 2;
-/// The name of the external system for an engine that has only one.
+/// The name of a lease's external system, which holds its credentials, for an engine that has only one.
 const SINGLE_SYSTEM_NAME: &str = "-";
 
 /// The source's index of the token that each lease is revoked with, by lease ID.
@@ -51,7 +51,7 @@ struct LeaseConverter<'l, 'j, 'a> {
     owner_index: Option<LeaseOwnerIndex>,
 }
 
-/// Converts the pending leases. It must run after the tokens are sent, which marks the tokens' own leases.
+/// Converts the leases that no converter has handled. It must run after the tokens are sent, which marks the tokens' own leases as handled.
 pub(super) fn convert(
     token_converter: &TokenConverter<'_, '_>,
     tree: &SourceTokenTree<'_>,
@@ -142,6 +142,7 @@ impl LeaseConverter<'_, '_, '_> {
             || lease.expires_ms <= now_ms
             || self.bind_to_token(&mut lease, mount, source_id, stored)? == TokenBinding::TokenGone;
         if is_pending_revocation {
+            // The lease is imported as a pending revocation.
             lease.ended_ms = Some(now_ms);
             let reason = "they have expired or lost their token; their credentials are revoked \
                           when the import is activated";

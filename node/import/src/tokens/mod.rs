@@ -1,6 +1,6 @@
 //! Converts the service tokens, token roles, cubbyholes, wrapped responses and leases of all namespaces.
 //!
-//! Tokens are read twice: first to decide which of them are imported, which depends on their ancestors, and then to send them. A finding identifies a token by its accessor, never by its ID.
+//! Tokens are read twice: first to decide which of them are imported, which depends on their ancestors, and then to send them. A finding identifies a token by its accessor or, if its record cannot be read, by the salted hash that names the record; never by its ID.
 
 mod cubbyhole_folder;
 mod cubbyholes;

@@ -107,6 +107,7 @@ impl SourceLogin<'_> {
             }
             "ldap" => Some(string_map([
                 ("name", self.metadata("username")?),
+                // `standing` is the stored name of the fingerprint that the LDAP method requires to be unchanged at renewal.
                 ("standing", format!("policies:{policies}").as_str()),
             ])),
             "cert" => {

@@ -12,7 +12,7 @@ pub(super) enum TokenImportStatus<'t> {
     Imported {
         ancestor_count: usize,
     },
-    /// The token or an ancestor has expired or is being revoked.
+    /// The token or an ancestor is [`SourceTokenValidity::Invalid`], or its ancestors form a cycle.
     Invalid,
     /// The token is valid in the source, but cannot be imported.
     Skipped {

@@ -147,6 +147,7 @@ fn convert_connection(
         let names = stored.ignored.join(", ");
         job.report_change(&subject, format!("these fields are ignored: {names}"));
     }
+    // `obstacle`: why the connection, which is stored regardless, does not work as it did in the source.
     if let Some(problem) = stored.obstacle {
         job.add_finding(FindingEffect::Disabled, &subject, describe_problem(problem));
     }

@@ -9,7 +9,7 @@ use crate::{
     source::json_record::JsonRecord,
 };
 
-/// The newest pending password of each connection and static role. The database may already have it.
+/// The newest pending password of each connection and static role: the new password of a rotation that has not finished. The database may already have it.
 #[derive(Default)]
 pub(super) struct InFlightRotations {
     /// By connection name. Entries are ordered by the time at which they were written.

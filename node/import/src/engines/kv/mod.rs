@@ -32,7 +32,7 @@ pub(super) fn convert(job: &MountJob<'_, '_>) -> Result<(), ImportError> {
     Ok(())
 }
 
-/// Fails for a name that no request can reach.
+/// Fails for a name that is longer than `max_len` bytes, or that no request can reach.
 fn check_name(name: &str, max_len: usize) -> Result<(), ConversionError> {
     if name.len() > max_len {
         return Err(ConversionError::Skipped(format!(
@@ -51,7 +51,7 @@ fn check_name(name: &str, max_len: usize) -> Result<(), ConversionError> {
     Ok(())
 }
 
-/// In an attempt: sends the data of a secret. Fails if it is too large for any cluster to store.
+/// In an [attempt](MountJob::attempt), the atomic conversion of one object: sends the data of a secret. Fails if it is too large for any cluster to store.
 fn put_secret_data(
     job: &MountJob<'_, '_>,
     subject: &str,

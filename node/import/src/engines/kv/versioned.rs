@@ -1,6 +1,6 @@
 //! Converts KV version 2.
 //!
-//! Each version is converted in its own attempt, so memory use does not grow with a secret's history. The metadata, which makes the versions readable, is written last.
+//! Each version is converted in its own [attempt](MountJob::attempt), an atomic step whose writes are sent when it ends, so memory use does not grow with a secret's history. The metadata, which makes the versions readable, is written last.
 
 use std::collections::BTreeSet;
 

@@ -8,6 +8,7 @@ use strongroom_pki::import::{ImportedPkiIssuer, PkiMountImport};
 use super::{settings, take_revocation_ms};
 use crate::{ImportError, error::ConversionError, job::MountJob, source::json_record::JsonRecord};
 
+/// The key and certificates of the single CA that a mount had before it could have several issuers.
 const LEGACY_BUNDLE_PATH: &str = "config/ca_bundle";
 const MIGRATION_LOG_PATH: &str = "config/legacyMigrationBundleLog";
 

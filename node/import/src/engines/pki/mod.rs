@@ -1,6 +1,6 @@
 //! Converts the PKI engine.
 //!
-//! Invariant: if a revocation is not converted, the mount publishes no CRL and no OCSP response.
+//! Invariant: if a revocation is not converted, the issuers lose the usages `crl-signing` and `ocsp-signing`, so that no CRL or OCSP response shows that certificate as valid.
 
 mod acme;
 mod issuers;
